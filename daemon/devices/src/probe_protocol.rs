@@ -225,4 +225,7 @@ pub struct BmcComputerSystem {
     /// models.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub models_share_ids: bool,
+    /// Such as `nodeBMC`. The job sets it from the device's entry, because no BMC reports it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub device_type: Option<String>,
 }

@@ -21,6 +21,7 @@ pub struct FirmwareMatchPatterns {
     pci: Vec<String>,
     systems: Vec<String>,
     targets: Vec<String>,
+    types: Vec<String>,
 }
 
 /// The rule that makes an image incompatible. The variants are ordered so that a later one means
@@ -28,6 +29,7 @@ pub struct FirmwareMatchPatterns {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FirmwareMismatchReason {
     Target,
+    Type,
     Maker,
     Id,
     Model,
@@ -71,6 +73,11 @@ impl FirmwareMatchPatterns {
             }
             _ if !item.matches_name_patterns(&self.targets) => Some(FirmwareMismatchReason::Target),
             Some(_) => Some(FirmwareMismatchReason::Id),
+            None if system.device_type.is_some()
+                && is_excluded_by_patterns(&self.types, system.device_type.as_ref()) =>
+            {
+                Some(FirmwareMismatchReason::Type)
+            }
             None if self.makers.is_empty() && self.models.is_empty() => {
                 Some(FirmwareMismatchReason::Id)
             }
@@ -127,11 +134,13 @@ impl FirmwareMatchPatterns {
     pub fn describe_mismatch(
         &self,
         mismatch: FirmwareMismatchReason,
-        is: &HardwareIdentity,
+        system: &BmcComputerSystem,
         item: &FirmwareInventoryItem,
     ) -> String {
+        let is = &system.is;
         let (rule, wanted, found) = match mismatch {
             FirmwareMismatchReason::Target => ("target", &self.targets, Some(&item.target)),
+            FirmwareMismatchReason::Type => ("type", &self.types, system.device_type.as_ref()),
             FirmwareMismatchReason::Maker => ("maker", &self.makers, is.maker.as_ref()),
             FirmwareMismatchReason::Id => ("software id", &self.ids, item.software_ids().next()),
             FirmwareMismatchReason::Model => ("model", &self.models, is.model.as_ref()),
@@ -143,21 +152,21 @@ impl FirmwareMatchPatterns {
         )
     }
 
-    /// Whether both images list machine models, and have no model in common.
-    fn has_disjoint_models(&self, other: &FirmwareMatchPatterns) -> bool {
-        let own = &self.models;
-        let theirs = &other.models;
-        !own.is_empty()
-            && !theirs.is_empty()
-            && !matches_any_text(own, theirs)
-            && !matches_any_text(theirs, own)
+    /// Whether both images list models, or both list types, and have none of them in common.
+    fn fits_other_machines(&self, other: &FirmwareMatchPatterns) -> bool {
+        [(&self.models, &other.models), (&self.types, &other.types)].iter().any(|(own, theirs)| {
+            !own.is_empty()
+                && !theirs.is_empty()
+                && !matches_any_text(own, theirs)
+                && !matches_any_text(theirs, own)
+        })
     }
 
     /// Whether two images share a software id but list different machine models. Such images are
     /// not duplicates, because Dell uses the same software id for the firmware of different machine
     /// models.
     pub fn shares_id_across_models(&self, other: &FirmwareMatchPatterns) -> bool {
-        matches_any_text(&self.ids, &other.ids) && self.has_disjoint_models(other)
+        matches_any_text(&self.ids, &other.ids) && self.fits_other_machines(other)
     }
 
     /// Whether two images apply to some of the same components and machines.
@@ -165,7 +174,7 @@ impl FirmwareMatchPatterns {
         (self.targets == other.targets || matches_any_text(&self.targets, &other.targets))
             && (matches_any_text(&self.models, &other.models)
                 || matches_any_text(&self.ids, &other.ids))
-            && !self.has_disjoint_models(other)
+            && !self.fits_other_machines(other)
     }
 }
 

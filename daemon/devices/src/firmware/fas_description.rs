@@ -74,6 +74,7 @@ fn take_fields(keys: &mut Map<String, Value>) -> Value {
             "models": take(&["models", "model"]),
             "ids": take(&["softwareIds", "softwareId"]),
             "targets": targets,
+            "types": take(&["deviceType"]),
         },
         "needs": (!power.is_null()).then(|| json!({"power": power})),
         "restart": restart,

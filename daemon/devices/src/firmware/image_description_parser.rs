@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tiebeam_core::config::tree::merge_patch;
 use tiebeam_proto::yaml::{self, Content, Node};
 
-const LIST_FIELDS: [&str; 9] = [
+const LIST_FIELDS: [&str; 10] = [
     "fits/classes",
     "fits/ids",
     "fits/makers",
@@ -14,6 +14,7 @@ const LIST_FIELDS: [&str; 9] = [
     "fits/pci",
     "fits/systems",
     "fits/targets",
+    "fits/types",
     "needs/power",
     "tags",
 ];

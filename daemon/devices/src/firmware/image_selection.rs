@@ -135,7 +135,7 @@ impl<'a> FirmwareImageSelector<'a> {
         if let Some(rule) = image.fits.find_mismatch(self.system, self.item).filter(counts) {
             return Some((
                 FirmwareImageExclusionReason::Fit(rule),
-                image.fits.describe_mismatch(rule, &self.system.is, self.item),
+                image.fits.describe_mismatch(rule, self.system, self.item),
             ));
         }
         let is_other = |to: &&str| {

@@ -37,6 +37,10 @@ struct Filter {
     model: Option<String>,
 }
 
+pub fn device_type(device: &Device) -> Option<&str> {
+    device.entry.labels.get("type").map(String::as_str).or(xname::device_type(&device.target.name))
+}
+
 impl Filter {
     fn parse(params: &Params) -> Result<Filter, RpcError> {
         let parsed =
@@ -47,12 +51,13 @@ impl Filter {
         Ok(filter)
     }
 
-    fn matches_entry(&self, Device { entry, target }: &Device) -> bool {
+    fn matches_entry(&self, device: &Device) -> bool {
+        let entry = &device.entry;
         let label = |name: &str| entry.labels.get(name).map(String::as_str);
         let has = |wanted: &Option<BTreeSet<String>>, own: Option<&str>| {
             wanted.as_ref().is_none_or(|wanted| own.is_some_and(|own| wanted.contains(own)))
         };
-        let kind = label("type").or(xname::device_type(&target.name)).map(str::to_lowercase);
+        let kind = device_type(device).map(str::to_lowercase);
         self.groups
             .as_ref()
             .is_none_or(|wanted| entry.groups.iter().any(|own| wanted.contains(own)))

@@ -249,13 +249,18 @@ fn warn_of_lost_limits(run: &Run, loaded: &mut FirmwareImportResult) -> Result<(
     let stored = images_from_config(&run.state().config);
     let mut images = std::mem::take(&mut loaded.images);
     for (name, fields) in &mut images {
-        // A node of an older version cannot read an image with `needs.versions`.
-        if run.state().feature_level < feature_level::SITE_SAFETY
-            && let Some(Value::Object(needs)) = fields.get_mut("needs")
-            && let Some(versions) = needs.remove("versions")
-        {
-            let remedy = "set needs.versions once all nodes are upgraded";
-            loaded.warn(name, [format!("the prerequisite {versions} is ignored; {remedy}")]);
+        // A node of an older version cannot read an image with these fields.
+        for (level, section, key, what) in [
+            (feature_level::SITE_SAFETY, "needs", "versions", "prerequisite"),
+            (feature_level::IMAGE_TYPES, "fits", "types", "deviceType"),
+        ] {
+            if run.state().feature_level < level
+                && let Some(Value::Object(limits)) = fields.get_mut(section)
+                && let Some(limit) = limits.remove(key)
+            {
+                let remedy = format!("set {section}.{key} once all nodes are upgraded");
+                loaded.warn(name, [format!("the {what} {limit} is ignored; {remedy}")]);
+            }
         }
         let image = FirmwareImageMetadata::parse(fields)?;
         if let Some(name) =

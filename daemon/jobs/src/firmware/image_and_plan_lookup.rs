@@ -34,6 +34,10 @@ pub fn check_image_fields_supported(state: &State, fields: &Value) -> Result<(),
     if has_prerequisites && state.feature_level < tiebeam_core::feature_level::SITE_SAFETY {
         return Err(RpcError::not_in_this_version("needs/versions"));
     }
+    let has_types = fields.pointer("/fits/types").is_some();
+    if has_types && state.feature_level < tiebeam_core::feature_level::IMAGE_TYPES {
+        return Err(RpcError::not_in_this_version("fits/types"));
+    }
     let newer = CATALOG_FIELDS.iter().find(|pointer| fields.pointer(pointer).is_some());
     match newer.filter(|_| state.feature_level < tiebeam_core::feature_level::MAKERS) {
         Some(pointer) => Err(RpcError::not_in_this_version(&pointer[1..])),

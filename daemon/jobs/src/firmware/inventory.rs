@@ -1,7 +1,7 @@
 //! Polls firmware inventories from BMCs: for one machine during its update, or for many machines at
 //! once.
 
-use super::shared_job_params;
+use super::{device_filter, shared_job_params};
 use crate::devices::action::action_context::DeviceActionContext;
 use crate::devices::probe_requests;
 use crate::{JobError, Run};
@@ -15,6 +15,7 @@ use tiebeam_devices::firmware::bmc_inventory::{
     BmcFirmwareInventory, FirmwareInventoryItem, FirmwarePollDepth,
 };
 use tiebeam_devices::hostlist::compress_names;
+use tiebeam_devices::inventory::xname;
 use tiebeam_devices::probe_protocol::{
     BmcComputerSystem, DeviceCheckReport, DevicePollRequest, DeviceProbeOperation,
 };
@@ -34,11 +35,18 @@ pub struct BmcFirmwarePollResult {
 }
 
 impl BmcFirmwarePollResult {
-    fn from_report(mut report: DeviceCheckReport) -> Result<BmcFirmwarePollResult, Failure> {
+    fn from_report(
+        device: &Device,
+        mut report: DeviceCheckReport,
+    ) -> Result<BmcFirmwarePollResult, Failure> {
         report.cells.remove(&CheckKind::Bmc).transpose()?;
         let both = report.systems.pop().zip(report.firmware);
-        let (system, firmware) =
+        let (mut system, firmware) =
             both.ok_or_else(|| FailureKind::Skipped.into_failure(format!("it has {NO_REDFISH}")))?;
+        // A site may use the label `type` for its own words, which no image knows.
+        let is_known =
+            |it: &&str| xname::device_types().any(|known| known.eq_ignore_ascii_case(it));
+        system.device_type = device_filter::device_type(device).filter(is_known).map(str::to_owned);
         Ok(BmcFirmwarePollResult { system, firmware })
     }
 
@@ -94,6 +102,7 @@ pub async fn poll_firmware_status(
     depth: FirmwarePollDepth,
 ) -> Result<Result<BmcFirmwarePollResult, Failure>, JobError> {
     Ok(BmcFirmwarePollResult::from_report(
+        machine.device,
         machine.probe_once(DeviceProbeOperation::Firmware(depth), &[CheckKind::Bmc]).await?,
     ))
 }
@@ -119,9 +128,9 @@ pub async fn poll_fleet_firmware(
             probe_requests::probe_devices(run, registry, batch, &base, &|_| vec![CheckKind::Bmc])
                 .await;
         run.ensure_not_stopped()?;
-        let findings = batch.iter().map(|one| found.remove(&one.target.name).unwrap_or_default());
-        statuses.extend(findings.map(|finding| {
-            BmcFirmwarePollResult::from_report(finding).map_err(|failure| failure.to_string())
+        statuses.extend(batch.iter().map(|one| {
+            let report = found.remove(&one.target.name).unwrap_or_default();
+            BmcFirmwarePollResult::from_report(one, report).map_err(|failure| failure.to_string())
         }));
     }
     let mut warnings = BTreeMap::<&str, Vec<&str>>::new();
