@@ -99,11 +99,18 @@ def manuals_proxy(folder, addresses, path="/tiebeam", timeout_s=310):
     for old, new in replacements.items():
         site = site.replace(old, new)
     temporary = "client_body_temp_path body; proxy_temp_path proxy; proxy_buffering off;"
-    main = f"daemon off; pid nginx.pid; events {{}} http {{ access_log off; {temporary} {site} }}"
+    log = "log_format own '$request_method $request_uri $upstream_addr'; access_log access.log own;"
+    main = f"daemon off; pid nginx.pid; events {{}} http {{ {log} {temporary} {site} }}"
     (folder / "nginx.conf").write_text(main)
     argv = [need("nginx"), "-p", folder, "-c", folder / "nginx.conf", "-e", "stderr"]
     with serving(argv, folder / "nginx.log", (host, 8443)):
         yield f"https://{host}:8443{path}"
+
+
+def proxied(folder):
+    """The method, the target and the tried nodes of each request that `manuals_proxy` has ended."""
+    lines = (line.split(" ", 2) for line in (folder / "access.log").read_text().splitlines())
+    return [(method, target, re.split(", | : ", nodes)) for method, target, nodes in lines]
 
 
 @contextlib.contextmanager

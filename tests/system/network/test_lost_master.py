@@ -1,22 +1,17 @@
 """Connected clients go on when their master loses its power, its peers or its membership."""
 
-import base64
-import contextlib
-import json
-import os
-import socket
-import ssl
 import time
 
 import pytest
 import tiebeam
 
 from lab.buckets import ADMIN, session
-from lab.cluster import PATIENCE, PORT, QUICK_ELECTIONS, wait_for
+from lab.cluster import PATIENCE, QUICK_ELECTIONS, wait_for
 from lab.time_limits import time_limit
 from lab.watchers import POLL_S
 from network.clients import Gate, Waiters, beside, new_path, outcomes, sleepers
 from network.nodes import repair
+from network.wire import request, websocket_subscription
 
 # A client that only waits for its long poll and its answer's timeout needs 37 s or more.
 BEFORE_TIMEOUTS_S = 30
@@ -27,55 +22,11 @@ def settings():
     return QUICK_ELECTIONS
 
 
-def request(method, *params):
-    return {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
-
-
 def post(cluster, node, body):
     """The JSON of an answer, or its status if that is not 200. Nothing is sent again."""
     with session(cluster) as http:
         answer = http.post(node.url, json=body, auth=ADMIN, timeout=POLL_S)
     return answer.json() if answer.status_code == 200 else answer.status_code
-
-
-@contextlib.contextmanager
-def websocket_subscription(cluster, node, event_filter):
-    """Yields a function that reads notifications until one has an error, and returns its name."""
-    tls = ssl.create_default_context(cafile=cluster.ca_file)
-    plain = socket.create_connection((node.host, PORT), POLL_S)
-    with tls.wrap_socket(plain, server_hostname=node.host) as line:
-        answers = line.makefile("rb")
-
-        def message():
-            kind, size = answers.read(2)
-            body = answers.read(int.from_bytes(answers.read(2)) if size == 126 else size)
-            is_ping = kind == 0x89
-            return message() if is_ping else json.loads(body)
-
-        def error():
-            while "error" not in (params := message()["params"]):
-                pass
-            return params["error"]["data"]["name"]
-
-        head = [
-            "GET /ws HTTP/1.1",
-            f"Host: {node.address}",
-            f"Authorization: Basic {base64.b64encode(':'.join(ADMIN).encode()).decode()}",
-            "Connection: Upgrade",
-            "Upgrade: websocket",
-            "Sec-WebSocket-Version: 13",
-            f"Sec-WebSocket-Key: {base64.b64encode(os.urandom(16)).decode()}",
-        ]
-        line.sendall("\r\n".join([*head, "", ""]).encode())
-        assert b" 101 " in answers.readline()
-        while answers.readline().strip():
-            pass
-        text = json.dumps(request("subscribe", event_filter)).encode()
-        assert len(text) < 126
-        # A mask of zeros leaves the text as it is.
-        line.sendall(bytes([0x81, 0x80 | len(text), 0, 0, 0, 0]) + text)
-        assert "result" in message()
-        yield error
 
 
 def cut_off(cluster, master):
@@ -151,7 +102,7 @@ def test_waiting_calls_end_on_a_former_master_and_clients_move_on(cluster, clien
     }
     calls = {name: beside(post, cluster, old, body) for name, body in bodies.items()}
     wait_for("all calls wait", lambda: sleepers(cluster, old) >= asleep + len(calls))
-    with websocket_subscription(cluster, old, quiet) as error:
+    with websocket_subscription(old.url, cluster.ca_file, quiet) as error:
         calls["websocket"] = beside(error)
         fault(cluster, old)
         seen = outcomes(calls)
