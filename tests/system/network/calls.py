@@ -23,6 +23,10 @@ WAITING_KINDS = ["wait", "watch", "events", "values", "render"]
 # These cannot be held open, so they are repeated until after the fault.
 SHORT_KINDS = ["read", "change"]
 SUBMISSIONS = [*SHORT_KINDS, "command"]
+WAITS = 500
+# On the route of this name, one Python client makes all calls beside so many waits. `render` has as
+# many, because it waits for each path apart if they are too many for `values`.
+CROWDED = f"{WAITS} waits"
 
 
 class NoEffect(Exception):
@@ -93,6 +97,7 @@ class Rust:
         self._folder = folder
         self._argv = [program("tiebeam"), "-j", "--retry-for", str(retry_s)]
         self._route = route
+        self.idle_paths = []
         self._processes = []
         self._lock = threading.Lock()
         self._is_closed = False
@@ -151,7 +156,7 @@ class Rust:
         folder = Path(tempfile.mkdtemp(dir=self._folder))
         file, template = folder / "a.conf", folder / "a.yaml"
         files = {str(file): {"text": "{{ " + path.replace("/", ".") + " }}"}}
-        template.write_text(json.dumps({"reads": [path], "files": files}))
+        template.write_text(json.dumps({"reads": [*self.idle_paths, path], "files": files}))
         process = self._start("render", template, "--watch", "--state", folder / "state")
         while not file.exists() or file.read_text() != text:
             assert process.poll() is None, process.stderr.read()
@@ -264,6 +269,8 @@ class Calls(contextlib.ExitStack):
         self._cluster, self._folder, self._worker = cluster, folder, worker
         self._gates = []
         self.cells = {}
+        self.crowd = []
+        self._crowded_python = None
         self.released = threading.Event()
         self.callback(self.released.set)
         self.red_revision = None
@@ -288,8 +295,11 @@ class Calls(contextlib.ExitStack):
         def asleep():
             return sum(sleepers(self._cluster, node) for node in self._cluster.nodes)
 
+        if CROWDED in routes:
+            self._crowded_python = Python(self, self._folder, routes[CROWDED], retry_s("watch"))
+            self.crowd = [Cell(self, "watch", self._crowded_python) for _ in range(WAITS)]
         self._add(WAITING_KINDS, routes, retry_s)
-        self._wait_for("all calls wait", lambda: asleep() >= len(self.cells))
+        self._wait_for("all calls wait", lambda: asleep() >= len(self.cells) + 2 * len(self.crowd))
         self._add(SHORT_KINDS, routes, retry_s)
         busy = [cell for key, cell in self.cells.items() if key[0] in [*SHORT_KINDS, "events"]]
         self._wait_for("first answers", lambda: all(cell.has_answer for cell in busy))
@@ -302,6 +312,10 @@ class Calls(contextlib.ExitStack):
             # `render` is how `tiebeam` waits in `values`.
             if (kind, client) not in [("render", Python), ("values", Rust)]:
                 caller = client(self, self._folder, routes[route], retry_s(kind))
+                if route == CROWDED and client is Python:
+                    caller = self._crowded_python
+                elif route == CROWDED:
+                    caller.idle_paths = [new_path() for _ in range(WAITS)]
                 self.cells[kind, client.__name__, route] = Cell(self, kind, caller)
 
     def _wait_for(self, what, look):

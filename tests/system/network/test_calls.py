@@ -7,17 +7,20 @@ fails at all.
 One documented exception: once `tiebeam exec` knows its job, it names that, and ends with status 5.
 """
 
+import io
+import os
 import time
 
 import pytest
 
-from lab.buckets import ADMIN, session
+from lab.buckets import ADMIN, add_bucket, session
 from lab.cluster import PATIENCE, wait_for
 from lab.network import private_network
 from lab.nginx import manuals_proxy
 from lab.time_limits import time_limit
-from network.calls import SUBMISSIONS, Calls, admin_token_file, route_to
-from network.clients import Gate, beside
+from network.calls import CROWDED, SUBMISSIONS, Calls, admin_token_file, route_to
+from network.clients import Clients, Gate, beside, new_path, outcomes
+from network.distance import FarCluster
 from network.nodes import NetworkCluster, repair
 
 FAULTS = [
@@ -25,24 +28,35 @@ FAULTS = [
     pytest.param("freeze", marks=[pytest.mark.long, pytest.mark.timed]),
     pytest.param("cut_off", marks=pytest.mark.long),
     pytest.param("no_majority", marks=pytest.mark.long),
+    pytest.param("far_apart", marks=pytest.mark.long),
 ]
-# The manual's nginx keeps to a node that accepts connections, and its clients cannot go around it.
-# So their calls have to end well only once these faults are over.
-STRANDED = [("freeze", "nginx"), ("cut_off", "nginx")]
+# The manual's nginx waits for a node that has taken a call, and its clients cannot go around it.
+# So their calls have to end well only once this fault is over.
+STRANDED = [("freeze", "nginx")]
+# A follower's read takes two round trips, and is retried after 400 ms.
+ROUND_TRIP_S = 0.2
 # Seconds from the first change of the next master.
 PAUSE_MAX_S = 15
 
 
 @pytest.fixture
-def cluster(tmp_path_factory):
+def fault():
+    """A test's own parameter overrides this."""
+
+
+@pytest.fixture
+def cluster(tmp_path_factory, fault):
     """The master, a follower that forwards, and one that redirects."""
+    kind = FarCluster if fault == "far_apart" else NetworkCluster
     with private_network() as network:
-        cluster = NetworkCluster(tmp_path_factory.mktemp("c"), 3, {}, network)
+        cluster = kind(tmp_path_factory.mktemp("c"), 3, {}, network)
         for node in cluster.nodes[:2]:
             node.settings["rpc.on_follower"] = "forward"
         with cluster:
             if cluster.master() is not cluster.nodes[0]:
                 cluster.make_master(cluster.nodes[0])
+            if fault == "far_apart":
+                cluster.set_round_trip(ROUND_TRIP_S)
             yield cluster
 
 
@@ -76,7 +90,7 @@ def cause(fault, cluster):
         master.pause()
     elif fault == "cut_off":
         cluster.network.isolate(master)
-    else:
+    elif fault != "far_apart":
         master.kill9()
     return now
 
@@ -90,8 +104,7 @@ def print_table(fault, routes, texts):
         print("".join(f"{text:17}" for text in row).rstrip())
 
 
-@pytest.mark.parametrize("fault", FAULTS)
-def test_a_call_means_the_same_on_every_route(cluster, routes, tmp_path, fault):
+def check_table(cluster, routes, tmp_path, fault):
     master, *followers = cluster.nodes
     giving_up = SUBMISSIONS if fault == "no_majority" else []
     with Calls(cluster, tmp_path, followers[0]) as calls:
@@ -104,11 +117,14 @@ def test_a_call_means_the_same_on_every_route(cluster, routes, tmp_path, fault):
             changed_at = calls.release(cluster.master())
         else:
             due = [key for key in calls.cells if (fault, key[2]) not in STRANDED]
-            changed_at = calls.release(cluster.master_among(followers))
+            heirs = cluster.nodes if fault == "far_apart" else followers
+            changed_at = calls.release(cluster.master_among(heirs))
             stuck = calls.await_ends(due)
             master.resume()
             cluster.network.heal()
         calls.await_ends(calls.cells)
+        ends = outcomes(dict(enumerate(cell.call for cell in calls.crowd)))
+        assert set(ends.values()) <= {None}
 
         texts, failures = {}, []
         for key, cell in calls.cells.items():
@@ -129,6 +145,41 @@ def test_a_call_means_the_same_on_every_route(cluster, routes, tmp_path, fault):
         print("* may wait until the fault is over")
     if failures:
         pytest.fail("\n".join([f"{len(failures)} of {len(texts)} cells:", *failures]), False)
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_a_call_means_the_same_on_every_route(cluster, routes, tmp_path, fault):
+    check_table(cluster, routes, tmp_path, fault)
+
+
+@pytest.mark.long
+def test_a_call_means_the_same_beside_hundreds_of_waits(cluster, routes, tmp_path):
+    check_table(cluster, {CROWDED: routes["direct"]}, tmp_path, "kill")
+
+
+@pytest.mark.parametrize("fault", ["far_apart"])
+def test_a_far_follower_reads_values_and_transfers_files(cluster, tmp_path):
+    follower, path, content = cluster.nodes[2], new_path(), os.urandom(100_000)
+    add_bucket(cluster, "far")
+    cluster.client.config_set(path, "blue")
+    with Clients(cluster, tmp_path, [follower.url]) as clients, session(cluster) as http:
+
+        def get(target):
+            return http.get(follower.url + target, auth=ADMIN)
+
+        # These requests cannot go on to another node. A busy machine may fail one of them.
+        wait_for("the value", lambda: get(f"/api/v1/values/{path}?raw").text == "blue")
+        target = f"{follower.url}/files/far/http"
+        wait_for("an upload", lambda: http.put(target, auth=ADMIN, content=content).is_success)
+        wait_for("a download", lambda: get("/files/far/http").content == content)
+
+        client, copy = clients.python(timeout=PATIENCE, learn=False), io.BytesIO()
+        assert client.values([path])["paths"][path]["value"] == "blue"
+        client.download("far/http", copy)
+        client.upload(copy.getvalue(), "far/python")
+        clients.cli("bucket", "get", "far/python", tmp_path / "copy").result(PATIENCE)
+        clients.cli("bucket", "put", tmp_path / "copy", "far/rust").result(PATIENCE)
+        wait_for("the last copy", lambda: get("/files/far/rust").content == content)
 
 
 @pytest.mark.long
