@@ -15,6 +15,7 @@ from lab.render import Server
 from lab.seeds import dice
 from lab.watchers import Service, metrics, wait_for_watchers
 from network.clients import beside
+from network.distance import open_far_cluster
 from network.nodes import open_cluster, repair
 from values.register import Call, Register, violations
 from values.repeating import repeating
@@ -171,12 +172,12 @@ def live_through(fault, cluster, register):
 
 
 FAULTS = ["follower and learner", "master", "frozen master", "master and learner"]
+# A node asks for the read index again after two heartbeats.
+READ_RETRY_S = 0.4
 
 
-@pytest.mark.parametrize(
-    "faults", [FAULTS[:1], pytest.param(FAULTS * 3, marks=pytest.mark.long)], ids=["one", "all"]
-)
-def test_reads_are_linearizable(cluster, service, faults):
+def check_reads(cluster, service, faults):
+    """Returns the calls."""
     register = Register(service)
     wait_for("a first value", lambda: register.write(cluster.master()))
 
@@ -193,10 +194,10 @@ def test_reads_are_linearizable(cluster, service, faults):
     counts = collections.Counter(f"{it.kind}s on {it.node}" for it in register.calls if it.revision)
     print(f"{len(faults)} faults: {dict(sorted(counts.items()))}")
     assert not violations(register.calls)
+    return register.calls
 
 
-@pytest.mark.long
-def test_a_read_without_the_read_index_fails_the_check(cluster, service):
+def check_that_stale_reads_are_found(cluster, service):
     register = Register(service)
     wait_for("a first value", lambda: register.write(cluster.master()))
     assert all(register.read(node) for node in cluster.nodes)
@@ -206,6 +207,32 @@ def test_a_read_without_the_read_index_fails_the_check(cluster, service):
         assert all(register.read(node, stale=True)["stale"] for node in parted)
     print(*(found := violations(register.calls)), sep="\n")
     assert len(found) == len(parted)
+
+
+@pytest.mark.parametrize(
+    "faults", [FAULTS[:1], pytest.param(FAULTS * 3, marks=pytest.mark.long)], ids=["one", "all"]
+)
+def test_reads_are_linearizable(cluster, service, faults):
+    check_reads(cluster, service, faults)
+
+
+@pytest.mark.long
+def test_a_read_without_the_read_index_fails_the_check(cluster, service):
+    check_that_stale_reads_are_found(cluster, service)
+
+
+@pytest.mark.long
+def test_reads_are_linearizable_if_each_read_index_comes_after_its_retry(tmp_path_factory):
+    with open_far_cluster(tmp_path_factory.mktemp("c")) as cluster:
+        learner = add_learner(cluster)
+        service = Service(cluster, may=["config_get", "config_set"])
+        # A follower's read takes two round trips.
+        cluster.set_round_trip(0.75 * READ_RETRY_S)
+        calls = check_reads(cluster, service, FAULTS)
+        reads = [call for call in calls if (call.kind, call.node) == ("read", learner.name)]
+        assert min(read.ended - read.began for read in reads) > READ_RETRY_S
+        repair(cluster)
+        check_that_stale_reads_are_found(cluster, service)
 
 
 @pytest.mark.parametrize(
