@@ -8,7 +8,7 @@ import pytest
 import tiebeam
 
 from lab.cluster import PATIENCE, program, wait_for
-from lab.neighbour import certificate
+from lab.neighbour import certificate, printed_by
 from lab.watchers import Service, wait_asleep
 from network.clients import Clients, beside, new_path, outcomes, sleepers
 
@@ -95,6 +95,43 @@ def test_python_reads_a_replaced_token_again(cluster, export, tmp_path, connect)
             spoil()
             with pytest.raises(tiebeam.LoginFailed):
                 client.config_get(service.path)
+
+
+@pytest.mark.parametrize("client", ["Python", "tiebeam"])
+def test_an_open_watch_goes_on_with_a_replaced_token(cluster, export, tmp_path, client):
+    service, file = Service(cluster), tmp_path / "token"
+    service.set("blue")
+    file.write_text(service.token)
+    export(url=cluster.nodes[0].url, ca=cluster.ca_file, token_file=file)
+
+    def watch():
+        if client == "tiebeam":
+            return printed_by(program("tiebeam"), "config", "get", "--wait", service.path).strip()
+        with tiebeam.Client(timeout=PATIENCE) as own:
+            return own.config_watch(service.path, "blue", timeout=PATIENCE)
+
+    wait_asleep(cluster, 0)
+    call = beside(watch)
+    wait_asleep(cluster, 1)
+    file.write_text(cluster.output("token_create", username=service.name, name="next")["token"])
+    cluster.output("token_revoke", username=service.name, name="web")
+    service.set("red")
+    assert call.result(PATIENCE) == "red"
+
+
+def test_a_cursor_gives_the_events_of_a_job_that_has_ended_before_the_loop(cluster, tmp_path):
+    with Clients(cluster, tmp_path) as clients:
+        client = clients.python(timeout=PATIENCE)
+        cursors = [client.event_cursor()]
+        cursors.append(clients.in_asyncio(lambda own: own.event_cursor()).result(PATIENCE))
+        job = client.config_set(new_path(), 1).job_id
+        for cursor in cursors:
+            stages = []
+            for event in client.events(jobs=[job], since=cursor, idle_timeout=PATIENCE):
+                stages += [event.stage] * (event.kind == "stage")
+                if "finished" in stages:
+                    break
+            assert stages[:1] == ["submitted"] and stages[-1] == "finished", stages
 
 
 def python_listener(clients):
