@@ -8,6 +8,7 @@ use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use tempfile::TempDir;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
@@ -16,6 +17,8 @@ use tokio_rustls::TlsAcceptor;
 pub enum Reply {
     /// JSON-RPC `result`.
     Result(Value),
+    /// The same after this time, in which the stub answers other requests.
+    Late(Duration, Value),
     /// JSON-RPC `error`.
     Error(Value),
     /// 302 to this location.
@@ -30,6 +33,7 @@ pub enum Reply {
 #[derive(Clone, Debug)]
 pub struct RecordedRequest {
     pub verb: String,
+    pub path: String,
     pub version: hyper::Version,
     pub authorization: Option<String>,
     pub call: Value,
@@ -52,9 +56,20 @@ type Behaviour = dyn Fn(&RecordedRequest) -> Reply + Send + Sync;
 pub struct Stub {
     pub url: String,
     requests: Arc<Mutex<Vec<RecordedRequest>>>,
+    master: Arc<Mutex<String>>,
 }
 
 impl Stub {
+    /// Sets the answer to `GET /master`.
+    pub fn name_as_master(&self, master: &Stub) {
+        *self.master.lock().unwrap() = master.url.replace("https://", "");
+    }
+
+    /// How often it has been asked for the master.
+    pub fn questions(&self) -> usize {
+        self.requests.lock().unwrap().iter().filter(|request| request.path == "/master").count()
+    }
+
     /// The RPC calls so far.
     pub fn calls(&self) -> Vec<RecordedRequest> {
         let requests = self.requests.lock().unwrap();
@@ -116,18 +131,18 @@ impl Ca {
     ) -> Stub {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
-        let stub = Stub { url, requests: Arc::default() };
-        let requests = stub.requests.clone();
+        let stub = Stub { url, requests: Arc::default(), master: Arc::default() };
+        let served = stub.clone();
         let acceptor = self.acceptor(protocols);
         let behaviour: Arc<Behaviour> = Arc::new(behaviour);
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let acceptor = acceptor.clone();
-                let requests = requests.clone();
+                let served = served.clone();
                 let behaviour = behaviour.clone();
                 tokio::spawn(async move {
                     if let Ok(stream) = acceptor.accept(stream).await {
-                        serve(stream, behaviour, requests).await;
+                        serve(stream, behaviour, served).await;
                     }
                 });
             }
@@ -142,12 +157,12 @@ pub fn start_unix(
     behaviour: impl Fn(&RecordedRequest) -> Reply + Send + Sync + 'static,
 ) -> Stub {
     let listener = tokio::net::UnixListener::bind(path).unwrap();
-    let stub = Stub { url: String::new(), requests: Arc::default() };
-    let requests = stub.requests.clone();
+    let stub = Stub { url: String::new(), requests: Arc::default(), master: Arc::default() };
+    let served = stub.clone();
     let behaviour: Arc<Behaviour> = Arc::new(behaviour);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            tokio::spawn(serve(stream, behaviour.clone(), requests.clone()));
+            tokio::spawn(serve(stream, behaviour.clone(), served.clone()));
         }
     });
     stub
@@ -156,10 +171,9 @@ pub fn start_unix(
 async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     behaviour: Arc<Behaviour>,
-    requests: Arc<Mutex<Vec<RecordedRequest>>>,
+    stub: Stub,
 ) {
-    let service =
-        service_fn(|request| handle_request(request, behaviour.clone(), requests.clone()));
+    let service = service_fn(|request| handle_request(request, behaviour.clone(), stub.clone()));
     let _ = hyper_util::server::conn::auto::Builder::new(hyper_util::rt::TokioExecutor::new())
         .serve_connection(TokioIo::new(stream), service)
         .await;
@@ -168,9 +182,10 @@ async fn serve(
 async fn handle_request(
     request: Request<Incoming>,
     behaviour: Arc<Behaviour>,
-    requests: Arc<Mutex<Vec<RecordedRequest>>>,
+    stub: Stub,
 ) -> Result<Response<Full<Bytes>>, std::io::Error> {
     let verb = request.method().to_string();
+    let path = request.uri().path().to_owned();
     let version = request.version();
     let authorization = request
         .headers()
@@ -178,10 +193,14 @@ async fn handle_request(
         .map(|value| value.to_str().unwrap_or_default().to_owned());
     let body = request.into_body().collect().await.map_err(std::io::Error::other)?.to_bytes();
     let call = serde_json::from_slice(&body).unwrap_or(Value::Null);
-    let recorded = RecordedRequest { verb, version, authorization, call };
-    requests.lock().unwrap().push(recorded.clone());
+    let recorded = RecordedRequest { verb, path, version, authorization, call };
+    stub.requests.lock().unwrap().push(recorded.clone());
     // Send a date far from the local clock, so that tests can check which clock a request id uses.
     let head = Response::builder().header("date", "Fri, 20 Nov 2099 04:05:06 GMT");
+    if recorded.path == "/master" {
+        let master = stub.master.lock().unwrap().clone();
+        return Ok(head.body(Full::from(master)).unwrap());
+    }
     if recorded.verb == "GET" {
         return Ok(head.body(Full::default()).unwrap());
     }
@@ -191,6 +210,10 @@ async fn handle_request(
     };
     let response = match behaviour(&recorded) {
         Reply::Result(value) => head.body(json("result", value)),
+        Reply::Late(delay, value) => {
+            tokio::time::sleep(delay).await;
+            head.body(json("result", value))
+        }
         Reply::Error(value) => head.body(json("error", value)),
         Reply::Redirect(location) => {
             head.status(302).header("location", location).body(Full::default())
