@@ -40,6 +40,7 @@ pub(crate) mod reserve;
 mod restart;
 mod retention;
 mod rust_client;
+mod rust_service;
 pub(crate) mod security;
 mod settings;
 mod smoke;

@@ -1,0 +1,115 @@
+//! Tests of what a long-lived program needs from the Rust client: many waits, a cursor for its
+//! events, and a token that is replaced.
+
+use serde_json::{Value, json};
+use std::time::{Duration, Instant};
+use tiebeam::{Client, Error, EventFilter, JobsFilter, StartOptions};
+use tiebeam_testkit::{PATIENCE, eventually};
+use tiebeam_tests::{Options, TestNode, gauge};
+use tokio::runtime::Runtime;
+use tokio::task::JoinHandle;
+
+const WAITS: u64 = 500;
+const WATCHED: &str = "app/watched";
+
+fn write_new_token(node: &TestNode, name: &str) {
+    let created = node.output("token_create", json!({"name": name}));
+    std::fs::write(node.folder.join("token"), created["token"].as_str().unwrap()).unwrap();
+}
+
+/// A client whose token has the name `first`.
+fn connect(node: &TestNode) -> Client {
+    write_new_token(node, "first");
+    let builder = Client::builder().url(&node.url).ca_file(&node.ca_file).retry_for(PATIENCE);
+    builder.token_file(node.folder.join("token")).build().unwrap()
+}
+
+#[track_caller]
+fn finish<T>(runtime: &Runtime, work: impl Future<Output = T>) -> T {
+    runtime.block_on(async { tokio::time::timeout(PATIENCE, work).await }).expect("an end")
+}
+
+/// Returns once the node has all of them, so that none is in a queue of the client.
+fn open_waits(runtime: &Runtime, node: &TestNode, client: &Client) -> Vec<JoinHandle<Value>> {
+    let waits = Vec::from_iter((0..WAITS).map(|_| {
+        let client = client.clone();
+        runtime.spawn(async move { client.config_watch(WATCHED, &Value::Null).await.unwrap() })
+    }));
+    eventually("all waits are on the node", || gauge(node, "tiebeam_watchers") >= WAITS);
+    waits
+}
+
+#[test]
+fn hundreds_of_waits_hold_up_no_other_call() {
+    let node = TestNode::start(Options::default());
+    let runtime = Runtime::new().unwrap();
+    let client = connect(&node);
+    finish(&runtime, client.job_list()).unwrap();
+    let waits = open_waits(&runtime, &node, &client);
+    finish(&runtime, client.config_set(WATCHED, "red", &StartOptions::default())).unwrap();
+    for wait in waits {
+        assert_eq!(finish(&runtime, wait).unwrap(), "red");
+    }
+}
+
+#[test]
+#[ignore = "a measurement, which is run by hand"]
+fn the_time_of_a_call_beside_idle_waits() {
+    let node = TestNode::start(Options::default());
+    let runtime = Runtime::new().unwrap();
+    let client = connect(&node);
+    node.output("config_set", json!({"path": "app/read", "value": 1}));
+    // The calls are spread over more than one poll of the waits.
+    let median_ms = || {
+        let mut times = Vec::from_iter((0..300).map(|_| {
+            std::thread::sleep(Duration::from_millis(100));
+            let begun = Instant::now();
+            finish(&runtime, client.config_get::<u32>("app/read")).unwrap();
+            begun.elapsed()
+        }));
+        times.sort();
+        times[times.len() / 2].as_secs_f64() * 1000.0
+    };
+    let alone = median_ms();
+    let _waits = open_waits(&runtime, &node, &client);
+    let beside = median_ms();
+    println!("{alone:.2} ms alone, {beside:.2} ms beside {WAITS} waits: {:.2}", beside / alone);
+}
+
+#[test]
+fn a_cursor_gives_the_events_of_a_job_that_has_ended_before_the_first_poll() {
+    let node = TestNode::start(Options::default());
+    let runtime = Runtime::new().unwrap();
+    let client = connect(&node);
+    let stages = finish(&runtime, async {
+        let since = Some(client.event_cursor().await.unwrap());
+        let job = client.config_set("app/a", 1, &StartOptions::default()).await.unwrap();
+        let jobs = JobsFilter::Ids(vec![job.result_jobid]);
+        let mut events = client.events(EventFilter { jobs, kinds: vec!["stage".into()], since });
+        let mut stages = Vec::new();
+        while !stages.contains(&json!("finished")) {
+            stages.push(events.next().await.unwrap().value["stage"].clone());
+        }
+        stages
+    });
+    assert_eq!(stages[0], "submitted", "{stages:?}");
+}
+
+#[test]
+fn a_replaced_token_is_read_again() {
+    let node = TestNode::start(Options::default());
+    let runtime = Runtime::new().unwrap();
+    let client = connect(&node);
+    let revoke = |name: &str| node.output("token_revoke", json!({"name": name}));
+    for (old, new) in [("first", "second"), ("second", "third")] {
+        finish(&runtime, client.state()).unwrap();
+        write_new_token(&node, new);
+        revoke(old);
+    }
+    finish(&runtime, client.state()).unwrap();
+    revoke("third");
+    let is_refused = || matches!(finish(&runtime, client.state()), Err(Error::Login { .. }));
+    assert!(is_refused(), "the file has the revoked token");
+    std::fs::remove_file(node.folder.join("token")).unwrap();
+    assert!(is_refused(), "there is no file");
+}
