@@ -129,6 +129,10 @@ impl PostgresInstanceDirectory {
         volumes.flat_map(children).map(|root| root.join("data")).filter(|data| *data != self.data)
     }
 
+    pub(crate) fn running_neighbours(&self) -> impl Iterator<Item = PathBuf> {
+        self.neighbours().filter(|data| data.join("postmaster.pid").exists())
+    }
+
     pub(crate) fn has_data(&self) -> bool {
         self.data.join("global/pg_control").exists()
     }

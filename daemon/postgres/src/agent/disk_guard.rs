@@ -13,7 +13,7 @@ use crate::server_config::remote_node_conninfo;
 use crate::server_log::append_agent_log;
 use crate::wal_files;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Child;
 use std::time::{Duration, Instant};
 use tiebeam_databases::agent_protocol::DesiredState;
@@ -282,10 +282,8 @@ impl PostgresAgent {
             return;
         }
         let mut psql = local_psql_command(&self.programs, &self.directory.sockets, input.port);
-        let is_primary = |data: PathBuf| {
-            data.join("postmaster.pid").exists() && !data.join("standby.signal").exists()
-        };
-        let has_primary_neighbour = self.directory.neighbours().any(is_primary);
+        let has_primary_neighbour =
+            self.directory.running_neighbours().any(|data| !data.join("standby.signal").exists());
         if wal.needs_primary_checkpoint(self.free_bytes(), has_primary_neighbour)
             && let Some(upstream) = self.settings.upstream
             && !is_recent(self.space.primary_checkpoint)

@@ -5,7 +5,6 @@
 use super::PostgresAgent;
 use crate::temporary_files;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use tiebeam_databases::agent_protocol::DesiredState;
 use tiebeam_databases::agent_rules::observations_and_actions::PostgresPollResult;
 use tiebeam_databases::config::{OWNER_ROLE, SUPERUSER_ROLE};
@@ -41,11 +40,11 @@ fn printable(name: &str) -> String {
 impl PostgresAgent {
     pub(super) fn end_query_that_fills_disk(&mut self) {
         let thresholds = self.space.thresholds;
-        if self.free_bytes() >= thresholds.query {
+        let free = self.free_bytes();
+        if free >= thresholds.query {
             return;
         }
         // The files are measured last, so that they include all that has lowered the free space.
-        let free = self.free_bytes();
         let files = temporary_files::bytes_by_process(&self.directory.data);
         let is_trimming = self.space.is_trimming();
         let must_end = |bytes| thresholds.must_end_query(free, bytes, is_trimming);
@@ -70,9 +69,8 @@ impl PostgresAgent {
 
     /// A larger query of another database on the disk is ended by its own agent.
     fn has_neighbour_with_more_than(&self, bytes: u64) -> bool {
-        let is_running = |data: &PathBuf| data.join("postmaster.pid").exists();
-        let running = self.directory.neighbours().filter(is_running);
-        running
+        self.directory
+            .running_neighbours()
             .flat_map(|data| temporary_files::bytes_by_process(&data))
             .any(|(_, own)| own > bytes)
     }
