@@ -7,6 +7,7 @@
 //!
 //! `TIEBEAM_ACTS_SEED` sets the first seed.
 
+mod bystanders;
 mod callers;
 mod clock;
 mod command_digest;

@@ -33,6 +33,8 @@ pub struct Ledger {
     pub broken: Option<String>,
     pub broken_promises: BTreeSet<&'static str>,
     pub history: BTreeMap<u64, Arc<JobRecord>>,
+    /// The time at which each job of `history` ended.
+    pub ended_us: BTreeMap<u64, u64>,
     counts: Counts,
     trace: Vec<(u64, String)>,
     /// Requests that arrived, by call and command key. A child job that was started twice counts as
@@ -185,6 +187,8 @@ impl SimulatedSite {
                 RULES.iter().find(|rule| outcome == Outcome::Declined && why.contains(*rule));
             rule.into_iter().for_each(|rule| self.count(&format!("declined: {rule}")));
         }
-        self.ledger.history.insert(parse_job_id(&record.job).unwrap().1, record);
+        let (job, now_us) = (parse_job_id(&record.job).unwrap().1, self.now_us());
+        self.ledger.ended_us.insert(job, now_us);
+        self.ledger.history.insert(job, record);
     }
 }

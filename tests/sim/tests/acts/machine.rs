@@ -48,6 +48,8 @@ pub struct Machine {
     pub drain: Option<String>,
     /// Whether Slurm waits for an answer of slurmd, and shows `*`.
     pub is_silent: bool,
+    /// Time from which the next run of Slurm's health check is due.
+    pub health_check_us: u64,
     /// Time until which Slurm runs jobs on the machine.
     pub busy_until_us: u64,
     /// The job whose power cycle cut the power, while it is still off.
@@ -112,6 +114,9 @@ impl SimulatedSite {
         match (phase, quirks) {
             (Phase::Booting, None) => {
                 Some((self.random_end_us(), if self.one_in(20) { Phase::Hung } else { Phase::Up }))
+            }
+            (Phase::Booting, Some(quirks)) if quirks.is_dead => {
+                Some((now_us + SECOND, Phase::Hung))
             }
             // Without a boot id, only a long silence shows a restart.
             (Phase::Booting, Some(_)) => Some((now_us + 60 * SECOND, Phase::Up)),

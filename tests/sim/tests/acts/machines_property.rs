@@ -1,11 +1,17 @@
 //! The property *machines*: a repeated job returns no machine to service that the first would have
 //! held back, and with `resume`, ok means that Slurm has the machine.
 //!
-//! A case reboots machines from `quirks`, disturbs the job, and repeats it while it fails.
-//! `promises` has the checks.
+//! A rollout with `resume` stops, and is not ok, once Slurm's health check has rejected a machine.
+//! A machine that was out of service before leaves no healthy one unstarted. A person's drain is
+//! never lifted. A slow but healthy machine is neither reset during its shutdown nor failed.
+//!
+//! A case reboots machines from `quirks`, disturbs the job, and repeats it while it fails. Every
+//! fourth case is one rollout from `bystanders` instead. That module and `promises` have the
+//! checks, which apply to all cases.
 //!
 //! `TIEBEAM_MACHINES_FACTOR` multiplies the number of cases.
 
+use super::bystanders::{self, BAD_DIMM, MACHINES, Outset};
 use super::callers::{END_US, kwargs};
 use super::clock::SECOND;
 use super::ledger::Counts;
@@ -22,16 +28,19 @@ use tiebeam_proto::Outcome;
 
 const CASES: u64 = 100;
 const TRIES: usize = 3;
-const MACHINES: [&str; 3] = ["d1", "d2", "d3"];
 /// Events without which a promise would hold trivially.
-const REQUIRED_EVENTS: [&str; 7] = [
+const REQUIRED_EVENTS: [&str; 11] = [
+    "a person's drain is met",
+    "a rollout begins a machine that is out of service",
     "cancelled after the gentle step",
     "gentle step skipped",
+    "ok after a slow shutdown",
     "ok by shutdown",
     "repeat fails",
     "repeat is ok",
     "run again after a request",
     "running system reset",
+    "the health check rejects a rollout's machine",
 ];
 
 fn generate_machine(site: &mut SimulatedSite, name: &str) {
@@ -45,10 +54,13 @@ fn generate_machine(site: &mut SimulatedSite, name: &str) {
     let quirks = Quirks::generate(site, has_ssh);
     site.trace(format!("{name} has {quirks:?}"));
     site.machine(name).quirks = Some(quirks);
+}
+
+fn generate_state(site: &mut SimulatedSite, name: &str) {
     match site.dice.below(12) {
         0..=1 => site.set_phase(name, Phase::Hung),
         2 => site.set_phase(name, Phase::Off),
-        3 => site.machine(name).drain = Some("bad DIMM".to_owned()),
+        3 => site.machine(name).drain = Some(BAD_DIMM.to_owned()),
         4 => site.machine(name).busy_until_us = site.now_us() + 60 * SECOND,
         _ => {}
     }
@@ -81,6 +93,7 @@ async fn wait_for_bad_moment(sim: &Sim) {
 
 /// Returns whether the job was ok.
 async fn reboot(sim: &Sim, params: Value, level: u32) -> bool {
+    let outset = Outset::new(&sim.site(), &params);
     let id = sim.site().start("admin", "device_reboot", kwargs(params)).unwrap();
     let (_, job) = parse_job_id(&id).unwrap();
     let (cancels, elections) =
@@ -99,12 +112,26 @@ async fn reboot(sim: &Sim, params: Value, level: u32) -> bool {
     let mut site = sim.site();
     site.require(has_ended, format_args!("a job never ends"));
     MACHINES.iter().for_each(|name| site.check_power(name));
+    outset.check(&mut site, job, cancels);
     site.ledger.history.get(&job).is_some_and(|record| record.outcome == Some(Outcome::Ok))
+}
+
+async fn run_case_with_bystander(sim: Sim, number: u64) {
+    for name in MACHINES {
+        generate_machine(&mut sim.site(), name);
+        assert!(sim.wait_until(END_US, |site| site.state.jobs.is_empty()).await);
+    }
+    let params = bystanders::generate_rollout(&mut sim.site(), number);
+    // Slurm must have noticed a dead machine.
+    sim.clock.sleep(SECOND).await;
+    let level = sim.site().state.feature_level;
+    reboot(&sim, params, level).await;
 }
 
 async fn run_case(sim: Sim) {
     for name in MACHINES {
         generate_machine(&mut sim.site(), name);
+        generate_state(&mut sim.site(), name);
         assert!(sim.wait_until(END_US, |site| site.state.jobs.is_empty()).await);
     }
     let params = generate_call(&mut sim.site());
@@ -129,13 +156,18 @@ mod seeded {
             std::env::var("TIEBEAM_MACHINES_FACTOR").map_or(1, |text| text.parse().unwrap());
         let first = tiebeam_testkit::seed(0);
         let mut all = Counts::new();
+        let mut passed = 0_u64;
         let mut broken = BTreeMap::<&str, Vec<u64>>::new();
         // In case 485, Slurm is asked just after an election.
         for seed in (first..first + CASES * factor).chain([485]) {
             let sim = Sim::new(setup::state(), seed, None);
-            sim.run(run_case(sim.clone()));
+            match seed % 4 {
+                0 => sim.run(run_case_with_bystander(sim.clone(), seed / 4)),
+                _ => sim.run(run_case(sim.clone())),
+            }
             let ledger = std::mem::take(&mut sim.site().ledger);
             let invariant = ledger.broken.as_ref().map(|_| "an invariant of all acts is broken");
+            passed += u64::from(ledger.broken_promises.is_empty() && invariant.is_none());
             for what in ledger.broken_promises.iter().copied().chain(invariant) {
                 if !broken.contains_key(what) {
                     println!("Seed {seed}: {what}\n{}\n", ledger.story());
@@ -147,7 +179,7 @@ mod seeded {
             }
         }
         all.iter().for_each(|(what, count)| println!("{count:>8} {what}"));
-        println!("{:>8} cases", CASES * factor);
+        println!("{passed:>8} of {} cases pass", CASES * factor + 1);
         for (what, seeds) in &broken {
             println!("{:>8} BROKEN: {what}; {:?}", seeds.len(), &seeds[..seeds.len().min(5)]);
         }

@@ -3,19 +3,22 @@
 
 use super::clock::SECOND;
 use super::machine::Phase;
-use super::quirks::DOWN_S;
+use super::quirks::{DOWN_S, Quirks};
 use super::site::SimulatedSite;
 use tiebeam_core::{Job, feature_level};
 use tiebeam_devices::probe_action_request::{
     BmcPowerAction, DeviceActionRequest, PreparedDeviceRequest,
 };
-use tiebeam_devices::slurm_node_state::is_restart_drain_reason;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::JobRecord;
+
+/// The age that Slurm's answer may have when a job acts on it, with room for elections.
+pub const LAG_US: u64 = 10 * SECOND;
 
 /// The latest job on a machine: what it found when it was called, and what it has done since.
 #[derive(Clone, Copy, Default)]
 pub struct Visit {
+    pub began_us: u64,
     is_repeat: bool,
     resumes: bool,
     /// Whether the call's ladder and feature level allow the step `shutdown`.
@@ -25,7 +28,11 @@ pub struct Visit {
     has_sent: bool,
     pressed_us: Option<u64>,
     has_hit_running_system: bool,
-    has_failed: bool,
+    pub is_resumed: bool,
+    /// The time at which the health check drained the machine, after this job's resume.
+    pub rejected_us: Option<u64>,
+    is_cancelled: bool,
+    pub has_failed: bool,
 }
 
 impl SimulatedSite {
@@ -43,13 +50,13 @@ impl SimulatedSite {
         if machine.quirks.is_none() {
             return;
         }
-        let reason = machine.drain.as_deref();
         machine.visit = Some(Visit {
+            began_us: now_us,
             is_repeat: machine.visit.is_some_and(|earlier| earlier.has_failed),
             resumes: params["resume"] == true,
             is_gentle: is_upgraded && params["ladder"].is_null(),
-            was_sick_in_service: reason.is_none() && !machine.passes_check(now_us),
-            had_foreign_reason: reason.is_some_and(|reason| !is_restart_drain_reason(reason)),
+            was_sick_in_service: machine.drain.is_none() && !machine.passes_check(now_us),
+            had_foreign_reason: machine.has_lasting_reason(),
             ..Visit::default()
         });
     }
@@ -60,12 +67,12 @@ impl SimulatedSite {
         let machine = self.machine(&act.target.name);
         let (Some(mut visit), Some(quirks)) = (machine.visit, machine.quirks) else { return };
         let shows_life = machine.phase == Phase::Up && act.target.has_liveness_check();
+        let is_shutting_down = machine.phase == Phase::Stopping && quirks.stops_s.is_some();
         // A reason that comes during the drain is also one from before the restart.
         if !matches!(act.to, DeviceActionRequest::Slurm { .. })
             && !std::mem::replace(&mut visit.has_sent, true)
         {
-            visit.had_foreign_reason |=
-                machine.drain.as_deref().is_some_and(|it| !is_restart_drain_reason(it));
+            visit.had_foreign_reason |= machine.has_lasting_reason();
         }
         match act.to {
             DeviceActionRequest::Cycle { gentle: true, .. } => {
@@ -73,6 +80,12 @@ impl SimulatedSite {
                 self.promise(visit.is_gentle, "a given ladder or an older job has a new step");
                 self.promise(visit.pressed_us.is_none(), "the power button is pressed twice");
                 visit.pressed_us = Some(now_us);
+            }
+            DeviceActionRequest::Power(BmcPowerAction::Reset | BmcPowerAction::Off)
+            | DeviceActionRequest::Cycle { .. }
+                if is_shutting_down =>
+            {
+                self.promise(false, "a machine is reset during a shutdown that ends in time");
             }
             DeviceActionRequest::Power(BmcPowerAction::Reset | BmcPowerAction::Off)
             | DeviceActionRequest::Cycle { .. }
@@ -107,6 +120,7 @@ impl SimulatedSite {
             false => "a first job resumes a machine whose check fails",
         };
         self.promise(is_fit, otherwise);
+        self.machine(name).visit = Some(Visit { is_resumed: true, ..visit });
     }
 
     pub fn end_visit(&mut self, name: &str, job: &Job, record: &JobRecord) {
@@ -115,16 +129,21 @@ impl SimulatedSite {
         let (Some(visit), Some(quirks)) = (machine.visit, machine.quirks) else { return };
         let is_ok = record.outcome == Some(Outcome::Ok);
         let is_in_service = machine.is_in_service(now_us);
-        machine.visit = Some(Visit { has_failed: !is_ok, ..visit });
+        machine.visit =
+            Some(Visit { has_failed: !is_ok, is_cancelled: job.cancel.is_some(), ..visit });
         let warns = |text: &str| record.result.result_warnings.iter().any(|it| it.contains(text));
         if visit.is_repeat {
             self.count(if is_ok { "repeat is ok" } else { "repeat fails" });
         }
+        if is_ok && quirks.is_slow() && visit.pressed_us.is_some() {
+            self.count("ok after a slow shutdown");
+        }
         if is_ok && visit.resumes {
             // The manual's exception: somebody else's reason from before only warns.
             let is_excused = visit.had_foreign_reason && warns("not resumed");
+            let is_just_rejected = visit.rejected_us.is_some_and(|us| now_us <= us + LAG_US);
             self.promise(
-                is_in_service || is_excused,
+                is_in_service || is_excused || is_just_rejected,
                 "ok with resume, but Slurm lacks the machine",
             );
         }
@@ -154,6 +173,9 @@ impl SimulatedSite {
         let machine = &self.machines[name];
         let was_asked = machine.visit.is_some_and(|visit| visit.pressed_us.is_some());
         let is_left_off = was_asked && machine.phase == Phase::Off;
-        self.promise(!is_left_off, "the gentle step leaves a machine off");
+        // The manual's exception: after a cancel, a shutdown of over twice `down_s` stays off.
+        let is_excused = machine.visit.is_some_and(|visit| visit.is_cancelled)
+            && machine.quirks.is_some_and(Quirks::is_slow);
+        self.promise(!is_left_off || is_excused, "the gentle step leaves a machine off");
     }
 }

@@ -7,7 +7,7 @@ use super::site::SimulatedSite;
 pub const DOWN_S: u64 = 30;
 pub const UP_S: u64 = 120;
 
-/// A machine with quirks has no other faults: it boots in time, and no request to it is lost.
+/// A machine with quirks has no other faults: it boots in time or never, and no request is lost.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Quirks {
     /// Seconds from the end of a boot until slurmd answers. `None` is never.
@@ -19,8 +19,10 @@ pub struct Quirks {
     pub is_sick: bool,
     /// Whether slurmd reports too little memory after a boot.
     pub loses_memory: bool,
-    /// Whether the site's health checker drains it during a boot.
-    pub is_drained_at_boot: bool,
+    /// Whether Slurm's health check fails after a boot.
+    pub fails_health_check: bool,
+    /// Whether every boot hangs.
+    pub is_dead: bool,
     pub reboot_fails: bool,
     pub ignores_button: bool,
     pub lacks_soft_off: bool,
@@ -35,7 +37,6 @@ pub struct Quirks {
 impl Quirks {
     pub fn generate(site: &mut SimulatedSite, has_check: bool) -> Quirks {
         let starts = [Some(0), Some(0), Some(0), Some(10), Some(UP_S - 20), None];
-        // The manual's exception: after a cancel, a shutdown of over twice `down_s` stays off.
         let slow_s = DOWN_S - 10 + site.dice.below(25);
         Quirks {
             slurmd_s: site.pick(&starts),
@@ -43,7 +44,8 @@ impl Quirks {
             has_check,
             is_sick: has_check && site.one_in(8),
             loses_memory: site.one_in(12),
-            is_drained_at_boot: site.one_in(12),
+            fails_health_check: site.one_in(12),
+            is_dead: false,
             reboot_fails: site.one_in(2),
             ignores_button: site.one_in(4),
             lacks_soft_off: site.one_in(10),
@@ -53,9 +55,27 @@ impl Quirks {
         }
     }
 
+    /// The same machine without the faults that show once it is up.
+    pub fn healthy(self) -> Quirks {
+        Quirks {
+            slurmd_s: Some(0),
+            check_s: Some(0),
+            is_sick: false,
+            loses_memory: false,
+            fails_health_check: false,
+            ..self
+        }
+    }
+
+    /// Whether its shutdown outlasts the step `shutdown` and the power-ons that follow a cancel.
+    pub fn is_slow(self) -> bool {
+        self.stops_s >= Some(2 * DOWN_S)
+    }
+
     /// Whether a restart leaves it fit for Slurm's jobs.
     pub fn recovers(self) -> bool {
-        self.slurmd_s.and(self.check_s).is_some() && !self.loses_memory && !self.is_drained_at_boot
+        let is_broken = self.loses_memory || self.fails_health_check || self.is_dead;
+        self.slurmd_s.and(self.check_s).is_some() && !is_broken
     }
 }
 

@@ -1,5 +1,6 @@
 //! Simulates Slurm's controller, and the probe's rules for drains.
 
+use super::clock::SECOND;
 use super::machine::{Machine, Phase};
 use super::site::{ActFault, SimulatedSite};
 use serde_json::json;
@@ -9,10 +10,17 @@ use tiebeam_devices::probe_protocol::DeviceCheckReport;
 use tiebeam_devices::slurm_node_state::is_restart_drain_reason;
 
 const LOW_MEMORY: &str = "Low RealMemory";
+/// Slurm's `HealthCheckInterval`. It is shorter than a boot, so slurmd also checks at its start.
+const HEALTH_CHECK_US: u64 = 30 * SECOND;
 
 impl Machine {
     pub fn is_in_service(&self, now_us: u64) -> bool {
         self.drain.is_none() && self.runs_slurmd(now_us)
+    }
+
+    /// Whether it has a reason that no job may lift.
+    pub fn has_lasting_reason(&self) -> bool {
+        self.drain.as_deref().is_some_and(|reason| !is_restart_drain_reason(reason))
     }
 
     /// Sets the reasons that do not come from a job.
@@ -25,12 +33,21 @@ impl Machine {
         // After a resume, Slurm waits for longer than a boot takes.
         let is_awaited = self.is_silent && self.phase == Phase::Booting;
         self.is_silent = !answers;
-        if self.phase == Phase::Booting && quirks.is_drained_at_boot {
-            self.drain = Some("NHC: no InfiniBand".to_owned());
-        } else if self.phase != Phase::Up && !is_awaited {
+        let is_checked = answers && now_us >= self.health_check_us;
+        if is_checked {
+            self.health_check_us = now_us + HEALTH_CHECK_US;
+        }
+        if self.phase != Phase::Up && !is_awaited {
             self.drain.get_or_insert_with(|| NOT_RESPONDING.to_owned());
         } else if answers && self.boots > 0 && quirks.loses_memory {
             self.drain = Some(LOW_MEMORY.to_owned());
+        } else if is_checked && self.boots > 0 && quirks.fails_health_check && self.drain.is_none()
+        {
+            // NHC never replaces somebody else's reason, so a job's drain hides its verdict.
+            self.drain = Some("NHC: no InfiniBand".to_owned());
+            if let Some(visit) = &mut self.visit {
+                visit.rejected_us = visit.is_resumed.then_some(now_us);
+            }
         }
     }
 }
