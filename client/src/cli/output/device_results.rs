@@ -91,3 +91,24 @@ pub fn render(output: &Value, screen: &OutputSettings) -> Option<String> {
     }
     Some(text)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn outputs_that_differ_only_in_a_line_that_is_cut_are_not_folded() {
+        let row = |job: &str, kernel: &str| {
+            let output = format!("{kernel}\n{}", "same\n".repeat(OUTPUT_LINES + 1));
+            json!({"result": "ok", "job": job, "output": output})
+        };
+        let rows =
+            json!({"n1": row("1.1", "6.1"), "n2": row("1.2", "6.1"), "n3": row("1.3", "5.10")});
+        let shown = format!("  …\n{}", "  same\n".repeat(OUTPUT_LINES));
+        assert_eq!(
+            render(&rows, &OutputSettings::for_plain_pipe()).unwrap(),
+            format!("n[1-2]: ok, 2 devices\n{shown}n3: ok, job 1.3\n{shown}")
+        );
+    }
+}
