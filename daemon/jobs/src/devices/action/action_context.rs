@@ -23,7 +23,7 @@ use tiebeam_proto::record::CommandRecord;
 
 /// Seconds to wait for an online node that can reach the device. A newly elected master reports
 /// nodes as offline until it hears from them.
-const CONTACT_WAIT_S: u64 = 3;
+pub(super) const CONTACT_WAIT_S: u64 = 3;
 const POLL_MS_MIN: u64 = 500;
 /// Number of trailing lines of a command's output that a request's summary message includes.
 const MESSAGE_LINES: usize = 8;

@@ -1,12 +1,16 @@
 //! Asks Slurm about many machines at once, before and during a rollout. Without an answer, the
 //! rollout goes on as if nothing were found, unless it selects by `group:sinfo`.
 
+use super::action_context::CONTACT_WAIT_S;
 use super::slurm_drain::POLL_TIMEOUT_S;
-use crate::devices::probe_requests::query_slurm;
+use crate::devices::probe_requests::{
+    group_by_proxy_nodes, online_nodes_reaching_device, query_slurm, slurm_query_node_selectors,
+};
 use crate::devices::shared_params;
 use crate::{JobError, Run};
 use std::collections::BTreeMap;
 use tiebeam_core::job::declaration::Params;
+use tiebeam_devices::check::Failure;
 use tiebeam_devices::check::kind::CheckKind;
 use tiebeam_devices::config::Device;
 use tiebeam_devices::hostlist::compress_names;
@@ -19,6 +23,27 @@ use tiebeam_devices::slurm_node_state::{
 
 /// The most reasons that a plan's warning lists.
 const REASONS_MAX: usize = 5;
+const CONTACT_POLLS_PER_S: u64 = 4;
+
+/// A new master has not yet heard from the nodes that reach Slurm, so this waits a moment for them.
+async fn ask(
+    run: &Run,
+    devices: &[Device],
+    flags: DevicePollRequest,
+) -> BTreeMap<String, Result<DeviceCheckReport, Failure>> {
+    let groups = group_by_proxy_nodes(devices.iter().filter(|it| it.entry.scheduler.is_some()));
+    let vias = Vec::from_iter(groups.keys().map(|via| slurm_query_node_selectors(via)));
+    for _ in 0..CONTACT_WAIT_S * CONTACT_POLLS_PER_S {
+        if vias
+            .iter()
+            .all(|via| online_nodes_reaching_device(run, via).is_ok_and(|it| !it.is_empty()))
+        {
+            break;
+        }
+        run.clock().sleep(1000 / CONTACT_POLLS_PER_S).await;
+    }
+    query_slurm(run, devices, &DevicePollRequest { timeout_s: POLL_TIMEOUT_S, ..flags }).await
+}
 
 /// What `read` finds in the reports, by device.
 async fn find<T>(
@@ -27,8 +52,7 @@ async fn find<T>(
     flags: DevicePollRequest,
     read: fn(&DeviceCheckReport) -> Option<T>,
 ) -> BTreeMap<String, T> {
-    let flags = DevicePollRequest { timeout_s: POLL_TIMEOUT_S, ..flags };
-    let reports = query_slurm(run, devices, &flags).await.into_iter();
+    let reports = ask(run, devices, flags).await.into_iter();
     reports.filter_map(|(name, report)| Some((name, read(&report.ok()?)?))).collect()
 }
 
@@ -123,8 +147,7 @@ pub(crate) async fn select_devices(
         return Ok(shared_params::selected_devices(registry, run.params())?);
     }
     let all = shared_params::selected_devices(registry, &Params::new())?;
-    let flags = DevicePollRequest { timeout_s: POLL_TIMEOUT_S, ..DevicePollRequest::default() };
-    let reports = query_slurm(run, &all, &flags).await;
+    let reports = ask(run, &all, DevicePollRequest::default()).await;
     let drained = shared_params::sinfo_group(&reports).map_err(|failure| {
         JobError::Declined(format!("`group:sinfo` needs an answer from Slurm: {}", failure.why))
     })?;
