@@ -51,7 +51,8 @@ fn status(node: &TestNode, login: &Login) -> u16 {
 #[test]
 fn removing_a_node_rotates_the_cluster_key() {
     let mut cluster = TestCluster::start(4, &Options::default());
-    let schema = json!({"properties": {"before": {"secret": true}, "after": {"secret": true}}});
+    let mark = json!({"secret": true});
+    let schema = json!({"properties": {"before": mark, "meanwhile": mark, "after": mark}});
     cluster.output("config_schema_set", json!({"path": "app/s", "schema": schema}));
     set_secret(&cluster, "before");
     let old_login = log_in(&cluster);
@@ -70,11 +71,12 @@ fn removing_a_node_rotates_the_cluster_key() {
     assert_eq!(newest_key(&gone), 1, "it has no part in it");
     assert_eq!(newest_key(&cluster.nodes[2]), 1, "it was away");
     eventually("the new key is used", || {
-        set_secret(&cluster, "after");
+        set_secret(&cluster, "meanwhile");
         (status(&cluster.nodes[cluster.master()], &old_login) == 401).then_some(())
     });
     assert_eq!(status(&cluster.nodes[cluster.master()], &login_since), 200, "it has the new key");
     assert_eq!(status(&cluster.nodes[cluster.master()], &log_in(&cluster)), 200);
+    set_secret(&cluster, "before");
     set_secret(&cluster, "after");
     cluster.nodes[2].run();
     eventually("who was away has fetched it", || {

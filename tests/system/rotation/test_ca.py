@@ -2,6 +2,7 @@
 
 import contextlib
 import itertools
+import ssl
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -13,7 +14,9 @@ from lab.buckets import problems
 from lab.cluster import PATIENCE, wait_for
 from lab.neighbour import certificate
 from lab.records import wait_for_record
-from lab.watchers import wait_asleep
+from lab.render import Server
+from lab.shell import Shell
+from lab.watchers import Service, wait_asleep
 from rotation.authorities import (
     FORWARD,
     STEPS,
@@ -26,6 +29,7 @@ from rotation.authorities import (
     new_node,
     wrong_clock,
 )
+from rotation.callers import counting
 from sign_on.logins import files_with
 
 # A walk that takes each step from each state that allows it.
@@ -68,6 +72,83 @@ def test_the_old_ca_opens_nothing_after_a_rotation(make_cluster, tmp_path):
     assert_keys_are_in_key_files_alone(rotation)
 
 
+def test_a_switch_fails_the_open_connections_that_lack_the_new_ca(make_cluster, tmp_path):
+    cluster = make_cluster()
+    accept_client_certificates(cluster)
+    [node], rotation, service = cluster.nodes, Rotation(cluster), Service(cluster)
+    (old_file := tmp_path / "old.crt").write_text(rotation.pem)
+    forgotten, updated = (Server(service, tmp_path / name) for name in ("forgotten", "updated"))
+    forgotten.environment["TIEBEAM_CA"] = str(old_file)
+    values = itertools.count()
+    service.set(next(values))
+    forgotten_line = service.connect()
+    rotation.take("prepare")
+    service.tls = ssl.create_default_context(cadata=rotation.pem)
+    # `http.client` repeats no call.
+    updated_line = service.connect()
+
+    def is_followed_by(*servers):
+        service.set(value := next(values))
+        for server in servers:
+            wait_for("the new value", lambda it=server: it.text() == str(value))
+
+    with (
+        service,
+        forgotten.watch() as failing,
+        updated.watch() as following,
+        Visitor(node, rotation.signer.issue(tmp_path)) as websocket,
+        counting(lambda _: updated_line.values().result()) as wait_for_calls,
+    ):
+        is_followed_by(forgotten, updated)
+        assert websocket.is_logged_in() and forgotten_line.values().result()
+        rotation.take("switch")
+        wait_for_calls()
+        # The call that learns of the connection's end is still answered.
+        forgotten_line.values().result()
+        with pytest.raises(ssl.SSLCertVerificationError):
+            forgotten_line.values()
+        wait_for("the WebSocket's end", lambda: not websocket.is_logged_in())
+        wait_for("an error", lambda: is_followed_by(updated) or "certificate" in failing.log())
+
+        rotation.take("back")
+        is_followed_by(forgotten, updated)
+        for step in ["switch", "back"] * 3 + ["switch", "finish"]:
+            rotation.take(step)
+            wait_for_calls()
+            is_followed_by(updated)
+        following.wait_until("a whole line", lambda: following.log().endswith(".conf\n"))
+        assert set(following.log().splitlines()) == {"-- reload", f"changed: {updated.file}"}
+
+
+@pytest.mark.parametrize("language", ["Python", "Rust"])
+def test_a_client_certificate_of_the_old_ca_is_named(make_cluster, tmp_path, language):
+    cluster = make_cluster()
+    accept_client_certificates(cluster)
+    [node], rotation = cluster.nodes, Rotation(cluster)
+    cert, key = rotation.signer.issue(tmp_path)
+    rotation.take(*FORWARD)
+
+    def refusal(value):
+        if language == "Rust":
+            (tmp_path / "value").write_text(value)
+            login = f"--url {node.url} --ca {cluster.ca_file} --cert {cert} --key {key}"
+            line = f"{login} config set app/a '{{< {tmp_path}/value}}'"
+            return Shell({"HOME": str(tmp_path)})(line, status=4)
+        login = {"ca": cluster.ca_file, "cert": (cert, key), "timeout": PATIENCE}
+        with (
+            tiebeam.Client(node.url, **login) as client,
+            pytest.raises(tiebeam.CertificateRejected) as refused,
+        ):
+            client.config_set("app/a", value)
+        return str(refused.value)
+
+    # The node's alert and the request cross each other, and a long request is still being sent.
+    for value in ["short", "long" * 50_000] * 10:
+        said = refusal(value)
+        assert "client certificate" in said and "nothing ran" in said and "lost" not in said, said
+    assert not cluster.exec("config_get", path="app/a").ok
+
+
 @pytest.mark.long
 class TestWithOneNodeAndWithThree:
     @pytest.fixture(params=[1, 3])
@@ -102,10 +183,14 @@ class TestWithOneNodeAndWithThree:
         pairs, visits = {}, []
         with contextlib.ExitStack() as stack:
             for step in WALK:
+                signer = rotation.signer
                 rotation.take(step)
                 pairs = {each: pairs.get(each) or each.issue(tmp_path) for each in rotation.seen}
                 for node, each, earlier in visits:
-                    assert earlier.is_logged_in() == (each in rotation.trusted), step
+                    if rotation.signer == signer:
+                        assert earlier.is_logged_in() == (each in rotation.trusted), step
+                    else:
+                        wait_for("the WebSocket's end", lambda it=earlier: not it.is_logged_in())
                     with Visitor(node, pairs[each], resuming=earlier) as resumed:
                         assert resumed.is_logged_in() == (each in rotation.trusted), step
                 visits = []

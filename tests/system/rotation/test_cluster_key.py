@@ -1,6 +1,7 @@
 """A new cluster key, by `cluster_key_rotate` and by the removal of a node."""
 
 import itertools
+import json
 
 import pytest
 import tiebeam
@@ -12,6 +13,7 @@ from lab.releases import daemon_of
 from lab.restore import back_up
 from lab.shell import Shell
 from lab.watchers import Service, wait_for_watchers
+from rotation.callers import wait_for_new_user
 
 _user_ids = itertools.count(3000)
 
@@ -115,11 +117,44 @@ def test_cert_info_lists_what_is_left_to_replace(cluster):
     api_token(cluster, "left-new")
     assert listed() == {"app/left", "credentials/left/secret", "admin/left"}
     assert_readable(cluster, "app/left")
-    # An equal value counts as a replacement.
     cluster.client.config_set("app/left", "secret of app/left")
+    assert "app/left" in listed()
+    cluster.client.config_set("app/left", "another secret")
     cluster.output("credential_set", name="left", user="root", secret=PASSWORD * 2)
     cluster.output("token_revoke", name="left")
     assert not listed()
+
+
+def test_a_pipeline_takes_only_changed_secrets_off_that_list(cluster, tmp_path):
+    file, paths = tmp_path / "site.yaml", {"app/piped/password", "credentials/piped/secret"}
+    definition = {
+        "schemas": {"app/piped": {"properties": {"password": {"secret": True}}}},
+        "values": {"app/piped": {"port": 80, "password": {"$secret": "shop"}}},
+        "credentials": {"piped": {"user": "operator", "secret": {"$secret": "bmc"}}},
+    }
+    secrets = {"shop": "first-password", "bmc": "first-bmc-password"}
+
+    def pipeline(*words):
+        file.write_text(json.dumps(definition))
+        words = ["cluster", *words, file, "--secrets", "-"]
+        return cluster.cli(*words, stdin=json.dumps(secrets), check=False).returncode
+
+    def listed_after_apply():
+        assert pipeline("apply", "--yes") == 0
+        return paths & set(key_info(cluster)["old_secrets"])
+
+    assert not listed_after_apply()
+    rotate(cluster)
+    assert pipeline("diff") == 0
+    assert listed_after_apply() == paths
+    definition["values"]["app/piped"]["port"] = 443
+    definition["credentials"]["piped"]["user"] = "root"
+    assert listed_after_apply() == paths
+    secrets["shop"] = "second-password"
+    assert pipeline("diff") == 7
+    assert listed_after_apply() == {"credentials/piped/secret"}
+    secrets["bmc"] = "second-bmc-password"
+    assert not listed_after_apply()
 
 
 def test_a_dry_run_makes_no_key_and_a_repeated_request_only_one(cluster):
@@ -148,6 +183,24 @@ def test_an_open_poll_ends_with_its_session(cluster):
         rotate(cluster)
         service.set("after the rotation")
         assert "after the rotation" not in str(watcher.reply())
+
+
+def test_an_open_wait_gets_its_result_but_no_secret(cluster):
+    with Service(cluster) as service:
+        # A slow machine needs a longer delay.
+        for delay_s in (3, 15, 45):
+            service.token, name = cluster.connect().login().token, f"waited{delay_s}s"
+            waiting = wait_for_new_user(service, name, next(_user_ids), delay_s)
+            rotation = service.connect().send("job_exec", "cluster_key_rotate", {}).result()
+            assert rotation["result_output"]["number"] == key_info(cluster)["number"]
+            if name not in str(cluster.output("user_list")):
+                break
+        result = waiting.result()
+    assert result["result_output"]["one_time_secret"] == {"secret": "withheld"}
+    assert "revoked" in str(result["result_warnings"])
+    # The warning tells the owner to fetch it with a new login.
+    secret = cluster.connect().result(result["result_jobid"]).output["one_time_secret"]
+    cluster.client.user_init(name, secret, PASSWORD)
 
 
 @pytest.mark.long

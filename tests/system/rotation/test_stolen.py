@@ -3,14 +3,13 @@
 import contextlib
 import os
 import re
-import threading
-from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
 import tiebeam
 import yaml
 
+from lab.approvals import in_hours
 from lab.cluster import PASSWORD, PATIENCE, lacking, program, wait_for
 from lab.databases import Writers, open_site
 from lab.folders import CHECKOUT
@@ -18,6 +17,8 @@ from lab.neighbour import printed_by
 from lab.render import Server, mark_secret
 from lab.watchers import Service
 from rotation.authorities import FORWARD, Authority, Rotation, accept_client_certificates, logs_in
+from rotation.callers import counting, wait_for_new_user
+from rotation.sessions import epoch_of, is_open, log_in, streams, wait_until_refused
 
 pytestmark = pytest.mark.long
 
@@ -46,13 +47,50 @@ def run_procedure(node, folder):
     return [(line, printed_by("sh", "-ec", line, **options)) for line in lines]
 
 
+@contextlib.contextmanager
+def open_ways_in(site, database, superuser, session):
+    """Opens what a thief may have open, and checks afterwards that it has ended."""
+    cluster, (*kept, stolen) = site.cluster, site.nodes
+    (primary, *_), epoch = database.wait_complete(), epoch_of(database)
+    with contextlib.ExitStack() as stack:
+        # Its PostgreSQL goes on.
+        stolen.kill9()
+        wait_for("it is missed", lambda: "offline" in site.problems())
+        assert stolen.name in streams(database, primary)
+        sessions = [stack.enter_context(log_in(database, node, superuser)) for node in kept]
+        account = {"username": "sleeper", "userid": 3003, "group": "exaadm"}
+        deferred = cluster.connect().start("user_create", account, not_before=in_hours(1))
+        thief = stack.enter_context(Service(cluster))
+        cluster.output("token_revoke", username=thief.name, name="web")
+        thief.token = session
+        waiting = wait_for_new_user(thief, "mallory", 3004, delay_s=5)
+        printed = []
+        yield printed
+
+        wait_for("the sessions' end", lambda: not any(map(is_open, sessions)))
+        wait_until_refused(database, stolen)
+        database.superuser("insert into numbers values (4)")
+        assert list(streams(database, primary)) == [it.name for it in kept if it is not primary]
+        assert database.superuser("select count(*) from numbers", stolen) == "3"
+        assert epoch_of(database) == epoch
+        # On a slow machine the job ends before the rotation, which then revokes its secret.
+        if isinstance(secret := waiting.result()["result_output"]["one_time_secret"], str):
+            with pytest.raises(tiebeam.LoginFailed):
+                cluster.client.user_init("mallory", secret, PASSWORD)
+        [jobs] = (text for line, text in printed if "--stage waiting" in line)
+        assert f"{deferred}\t" in jobs
+        cluster.cli("cancel", deferred)
+        assert cluster.result(deferred).name == "CANCELLED"
+
+
 def test_after_the_procedure_the_stolen_copies_open_nothing(tmp_path):
     if os.geteuid():
         lacking("root, who needs no login on the socket")
     with open_site(tmp_path) as site:
         cluster, (*kept, stolen) = site.cluster, site.nodes
         database = site.create()
-        database.wait_complete()
+        primary, *_ = database.wait_complete()
+        assert primary is not stolen
         database.insert(1, 3)
         accept_client_certificates(cluster)
         mark_secret(cluster, "app/shop/password")
@@ -87,10 +125,8 @@ def test_after_the_procedure_the_stolen_copies_open_nothing(tmp_path):
         for node in kept:
             wait_for("the last token", lambda n=node: logs_in(n, token=tokens["service's token"]))
             assert all((found := opened(node)).values()), found
-        site.kill_node(stolen)
-        wait_for("it is missed", lambda: "offline" in site.problems())
-        database.primary(other_than=stolen)
-        printed = run_procedure(kept[-1], tmp_path)
+        with open_ways_in(site, database, superuser, tokens["session"]) as printed:
+            printed += run_procedure(kept[-1], tmp_path)
 
         # Otherwise the setting would refuse the certificate, whatever its CA.
         accept_client_certificates(cluster)
@@ -112,30 +148,7 @@ def test_after_the_procedure_the_stolen_copies_open_nothing(tmp_path):
         assert "app/shop/password" in before["old_secrets"]
         assert after["old_tokens"] == after["old_secrets"] == []
         assert cluster.client.config_get("app/shop/password", reveal=True) == "the-new-password"
-        assert database.superuser("select count(*) from numbers") == "3"
-
-
-@contextlib.contextmanager
-def counting(change):
-    """Calls `change` with 0, 1, … in a thread. Yields a function that waits for two more."""
-    done, stop = [], threading.Event()
-
-    def count():
-        while not stop.wait(0.02):
-            change(len(done))
-            done.append(True)
-
-    def wait_for_more():
-        goal = len(done) + 2
-        wait_for("more changes", lambda: len(done) >= goal or (ended.done() and ended.result()))
-
-    with ThreadPoolExecutor(1) as pool:
-        ended = pool.submit(count)
-        try:
-            yield wait_for_more
-        finally:
-            stop.set()
-        ended.result()
+        assert database.superuser("select count(*) from numbers") == "4"
 
 
 @pytest.mark.parametrize("size", [1, 3])
@@ -169,6 +182,7 @@ def test_no_change_fails_and_no_commit_is_lost(tmp_path, size):
             renderer.wait_until("the file follows", lambda: int(server.text() or -1) >= newest)
 
         renderer = stack.enter_context(server.watch())
+        epoch = epoch_of(database)
         postmasters = [database.postmaster(node) for node in site.nodes]
         with Writers(database) as writers, counting(change) as wait_for_changes:
             go_on()
@@ -186,6 +200,7 @@ def test_no_change_fails_and_no_commit_is_lost(tmp_path, size):
         assert set(renderer.log().splitlines()) == {"-- reload", f"changed: {server.file}"}
         assert not writers.errors and not writers.lost()
         assert [database.postmaster(node) for node in site.nodes] == postmasters
+        assert epoch_of(database) == epoch
         print(
             f"{2 * len(written)} changes, {len(writers.acknowledged)} commits, none failed or lost"
         )

@@ -1,12 +1,15 @@
 """`db_configure new_superuser_password`."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import psycopg
 import pytest
 import tiebeam
 
-from lab.cluster import PASSWORD, PATIENCE, program, wait_for
+from lab.cluster import PASSWORD, program, wait_for
 from lab.databases import Writers, open_site, paused
 from lab.releases import daemon_of
+from rotation.sessions import epoch_of, is_open, log_in, streams, wait_until_refused
 
 CHANGE = {"db_name": "shop", "new_superuser_password": True}
 
@@ -23,12 +26,6 @@ def old_secrets(cluster):
 
 def password_on(shop, node):
     return (shop.folder(node) / "pgpass").read_text().strip().split(":", 4)[4]
-
-
-def log_in(shop, node, password):
-    server = {"host": node.host, "port": shop.port, "dbname": "postgres", "sslmode": "require"}
-    options = {"connect_timeout": PATIENCE, "autocommit": True}
-    return psycopg.connect(user="tiebeam", password=password, **server, **options)
 
 
 def opens(shop, node, password):
@@ -75,6 +72,60 @@ def test_the_password_changes_under_writers_and_nothing_restarts(shop):
     texts = [node.log() for node in nodes] + [cluster.cli("what-happened", "--json").stdout]
     texts += [log.read_text() for log in shop.site.disks.glob("*/*/*/log/*.log")]
     assert not any(new in text for text in texts)
+
+
+def test_old_connections_end_unless_they_are_of_a_member_or_a_bystander(shop):
+    cluster, (primary, standby, leaving) = shop.cluster, shop.wait_complete()
+    cluster.output("master_change", nids=[primary.id])
+    epoch, old, first = epoch_of(shop), password_on(shop, primary), streams(shop, primary)
+
+    def wait_for_new_stream(node, before):
+        gone = (None, before[node.name])
+        wait_for("a new stream", lambda: streams(shop, primary).get(node.name) not in gone)
+
+    def change():
+        """Returns the warnings."""
+        before = streams(shop, primary)
+        warnings = cluster.exec("db_configure", CHANGE).check().warnings
+        wait_for_new_stream(standby, before)
+        writers.wait_for_commit()
+        return str(warnings)
+
+    with Writers(shop) as writers:
+        with (
+            ThreadPoolExecutor() as pool,
+            shop.connect() as other_role,
+            log_in(shop, primary, old) as on_primary,
+            log_in(shop, standby, old) as on_standby,
+        ):
+            other_role.execute("select pg_advisory_lock(1)")
+            on_socket = pool.submit(shop.superuser, "select pg_advisory_lock(1)", primary)
+            wait_for("its wait", lambda: shop.sql("select 1 from pg_locks where not granted"))
+            change()
+            wait_for("the sessions' end", lambda: not is_open(on_primary) + is_open(on_standby))
+            wait_for_new_stream(leaving, first)
+            other_role.execute("select pg_advisory_unlock(1)")
+            on_socket.result()
+
+        # Its PostgreSQL goes on, and does not learn the next passwords.
+        leaving.kill9()
+        stream = streams(shop, primary)[leaving.name]
+        with log_in(shop, primary, password_on(shop, primary)) as session:
+            assert "follows when the node is back" in change()
+            wait_for("the session's end", lambda: not is_open(session))
+        assert streams(shop, primary)[leaving.name] == stream
+
+        cluster.output("node_remove", nid=leaving.id, force=True)
+        warnings = change()
+        assert "was removed" in warnings and "follows" not in warnings
+        wait_until_refused(shop, leaving)
+        shop.insert(1, 1)
+        assert list(streams(shop, primary)) == [standby.name]
+        assert not shop.superuser("select n from numbers where n = 1", leaving)
+        shop.exec("db_suspend_nodes", node_list=[leaving.id]).check()
+        writers.wait_for_commit()
+    assert not writers.errors and not writers.lost()
+    assert epoch_of(shop) == epoch
 
 
 @pytest.mark.long
