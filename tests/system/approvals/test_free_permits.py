@@ -272,7 +272,11 @@ def test_by_a_firmware_plan_for_other_devices(tmp_path):
             with pytest.raises((tiebeam.Declined, tiebeam.Forbidden)):
                 admin.exec("firmware_update", {"devices": "db", "to": "bios-2.0", "unseen": True})
             update("web")
-        assert [len(bmc.writes) for bmc in bmcs] == [0, 1]
+            assert [len(bmc.writes) for bmc in bmcs] == [0, 1]
+            # The newer permit is the one that covers this plan.
+            with rule.free_permit("firmware_update", devices="db"):
+                update("db")
+        assert [len(bmc.writes) for bmc in bmcs] == [1, 1]
 
 
 def test_an_approved_runbook_runs_and_frees_nothing_else(tmp_path):

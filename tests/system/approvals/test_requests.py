@@ -12,6 +12,7 @@ from lab.approvals import (
     REFUSAL,
     Rule,
     ask,
+    asked_in,
     assert_refused,
     call_as_root,
     grant,
@@ -203,7 +204,7 @@ def test_the_same_command_applies_a_plan_with_a_secret(cluster, rule, shell, tmp
     file.write_text(json.dumps(cluster.client.config_get("app/shop") | {"port": 3}))
     editor = {"EDITOR": "/bin/sed -i /port/s/2$/3/", "TMPDIR": str(tmp_path)}
     line = f"config {line.format(file=file)}"
-    grant(rule.lea, plan_in(shell(line, 3, typed="y\n", **editor)))
+    grant(rule.lea, asked_in(shell(line, 3, typed="y\n", **editor)))
     other = rule.approved("config_set", new_value())
     shell(line, typed="y\n", **editor)
     assert state_of(cluster.client, other) == "approved"

@@ -126,6 +126,10 @@ def plan_in(printed):
     return re.search(r"(?:tiebeam apply|--plan) (\d+\.\d+)", printed)[1]
 
 
+def asked_in(printed):
+    return re.search(r"tiebeam approve (\d+\.\d+)", printed)[1]
+
+
 def assert_refused(client, job, params=None, **options):
     """Returns the refusal's hint."""
     with pytest.raises(tiebeam.Forbidden, match=REFUSAL) as refusal:
