@@ -76,8 +76,8 @@ class Slurm:
         daemon = self._daemons[name] = self._stack.enter_context(contextlib.ExitStack())
         daemon.enter_context(serving(argv, log, place, env=os.environ | self.environment))
 
-    def start_slurmd(self, name):
-        self.start(name, (HOST, self._ports[name]), "slurmd", "-D", "-N", name)
+    def start_slurmd(self, name, *options):
+        self.start(name, (HOST, self._ports[name]), "slurmd", "-D", "-N", name, *options)
 
     def kill(self, name):
         """Ends `slurmctld`, or a node's slurmd."""

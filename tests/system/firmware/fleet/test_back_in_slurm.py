@@ -3,16 +3,26 @@
 import contextlib
 import functools
 import os
+import re
+import shlex
+import ssl
+import time
+from pathlib import Path
 
+import httpx
 import pytest
+import tiebeam
 
-from lab.cluster import need, wait_for
-from lab.fleet import assert_stopped_at, names_in
+from lab.cluster import PASSWORD, PATIENCE, need, wait_for
+from lab.fleet import assert_declined, assert_stopped_at, names_in
 from lab.slurm import open_slurm
 from lab.sshd import write_script
 
 ROLLING = {"drain": True, "resume": True, "batch": 1, "stop_after_failures": 1}
 POWER_SAVING = "SuspendProgram=/bin/true\nResumeProgram=/bin/true\nSuspendTimeout=1\n"
+MANUAL = Path(__file__).parents[4] / "daemon/docs/acts.md"
+NHC_REASON = "NHC: no InfiniBand"
+LEAK = "leak, do not power on"
 
 
 @pytest.fixture(scope="module")
@@ -55,6 +65,13 @@ def scratch(tmp_path):
 
 def roll(fleet, **more):
     return fleet.cluster.start("device_reboot", ROLLING | more, devices=fleet.devices)
+
+
+def update(fleet):
+    return fleet.begin(batch=1, stop_after_failures=1)
+
+
+both_rollouts = pytest.mark.parametrize("rollout", [roll, update])
 
 
 def lose_slurmd_at_boot(slurm, bmc):
@@ -118,7 +135,7 @@ def test_the_next_machine_waits_for_a_late_slurmd_over_the_masters_death(fleet, 
 @pytest.mark.long
 @pytest.mark.parametrize("registers", ["before the resume", "after it"])
 def test_a_machine_with_too_little_memory_stops_a_rollout(fleet, compute, registers):
-    slurm, bad, _ = compute(2)
+    slurm, bad, _ = compute(2, up_s=15)
     # With `config_overrides`, no node ever becomes `inval`.
     slurm.reconfigure("SlurmdParameters=config_overrides", "")
     booting, job = bad.gate("post"), roll(fleet)
@@ -174,10 +191,91 @@ def test_a_machine_that_is_off_before_and_after_its_update_has_returned(fleet, c
 @pytest.mark.long
 @pytest.mark.parametrize("drain", [True, False])
 def test_a_health_check_that_drains_at_the_boot_stops_a_rollout(fleet, compute, drain):
-    slurm, bad, _ = compute(2)
-    bad.host.at_boot = [lambda: slurm.drain(bad.name, "NHC: no InfiniBand")]
-    assert_stopped(fleet, roll(fleet, drain=drain), "NHC: no InfiniBand")
-    assert slurm.reason(bad.name) == "NHC: no InfiniBand"
+    slurm, bad, _ = compute(2, up_s=3)
+    bad.host.at_boot = [lambda: slurm.drain(bad.name, NHC_REASON)]
+    assert_stopped(fleet, roll(fleet, drain=drain), NHC_REASON)
+    assert slurm.reason(bad.name) == NHC_REASON
+
+
+def fail_health_check(slurm, bmc):
+    """Like NHC, this never replaces a reason."""
+    if slurm.reason(bmc.name) == "none":
+        slurm.drain(bmc.name, NHC_REASON)
+
+
+def failures(result):
+    """The reasons of a failed reboot or update, by machine."""
+    assert result.name == "FAILED", result
+    if "held" in result.output:
+        return result.output["held"]
+    return {name: row["error"] for name, row in result.output.items() if row["result"] == "failed"}
+
+
+@pytest.mark.parametrize("rollout", [roll, pytest.param(update, marks=pytest.mark.long)])
+def test_a_health_check_that_keeps_reasons_stops_a_rollout(fleet, cluster, compute, rollout):
+    slurm, bad, good, following = compute(3)
+    bad.host.at_boot = [lambda: fail_health_check(slurm, bad)]
+    booting, job = good.gate("post"), rollout(fleet)
+    booting.wait()
+    assert slurm.state(bad.name) == "idle"
+    fail_health_check(slurm, bad)
+    booting.open()
+    failed = failures(cluster.result(job))
+    assert list(failed) == [bad.name] and NHC_REASON in failed[bad.name], failed
+    assert [slurm.state(bmc.name) for bmc in fleet.bmcs] == ["drained", "idle", "idle"]
+    assert not following.host.resets and not following.posts
+
+
+@pytest.mark.long
+@both_rollouts
+def test_a_persons_drain_fails_a_machine_only_after_its_resume(fleet, cluster, compute, rollout):
+    slurm, resumed, known = compute(2)
+    slurm.drain(known.name, "bad DIMM")
+    booting, job = known.gate("post"), rollout(fleet)
+    booting.wait()
+    slurm.drain(resumed.name, "loud fan")
+    booting.open()
+    failed = failures(cluster.result(job))
+    assert list(failed) == [resumed.name] and "loud fan" in failed[resumed.name], failed
+    assert [slurm.reason(bmc.name) for bmc in fleet.bmcs] == ["loud fan", "bad DIMM"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("rollout", "waiter"), [(roll, "device_reboot"), (update, "device_return")]
+)
+def test_a_drain_at_the_boot_has_up_s_to_go_away(fleet, cluster, compute, rollout, waiter):
+    slurm, bmc = compute(1)
+    bmc.host.at_boot = [lambda: slurm.drain(bmc.name, NHC_REASON)]
+    job = rollout(fleet)
+
+    def is_awaited():
+        assert not fleet.client.finished(job), cluster.result(job)
+        live = [record["job"] for record in fleet.history(name=waiter) if not record.get("outcome")]
+        return any(f"as drained ({NHC_REASON})" in str(fleet.client.info(each)) for each in live)
+
+    wait_for("the wait for the health check", is_awaited, pause=0.3)
+    slurm.run("scontrol", "update", f"nodename={bmc.name}", "state=resume")
+    assert not cluster.result(job).check().warnings
+
+
+@pytest.mark.long
+def test_the_manuals_recipe_for_nhc_stops_at_the_first_bad_machine(fleet, compute, tmp_path):
+    slurm, good, bad, following = compute(3, groups=["compute"], up_s=3)
+    nhc, broken = tmp_path / "nhc", tmp_path / "broken"
+    # The port of the login tells the machines apart.
+    is_broken = f'[ -e {broken} ] && [ "${{SSH_CONNECTION##* }}" = {bad.host.ssh["port"]} ]'
+    complaint = "echo 'ERROR:  nhc:  Health check failed:  no InfiniBand'; exit 1"
+    write_script(nhc, f'[ "$1" = MARK_OFFLINE=0 ] || exit 3\nif {is_broken}; then {complaint}; fi')
+    recipe = re.findall(r"^tiebeam (.*\bnhc\b.*)", MANUAL.read_text(), re.MULTILINE)
+    assert len(recipe) == 2, recipe
+    for line in recipe:
+        fleet.cluster.cli(*shlex.split(line.replace("/usr/sbin/nhc", str(nhc))))
+    bad.host.at_boot = [broken.touch]
+    failed = failures(fleet.cluster.result(roll(fleet)))
+    assert list(failed) == [bad.name] and "no InfiniBand" in failed[bad.name], failed
+    assert [slurm.state(bmc.name) for bmc in fleet.bmcs] == ["idle", "drained", "idle"]
+    assert (good.host.boots, following.host.resets) == (1, [])
 
 
 @pytest.mark.long
@@ -248,6 +346,158 @@ def test_idle_machines_go_first_and_a_new_master_keeps_that_order(fleet, cluster
     booting[1].open()
     cluster.result(job).check()
     assert [bmc.host.boots for bmc in fleet.bmcs] == [1, 1, 1]
+
+
+@pytest.mark.long
+@both_rollouts
+def test_an_earlier_jobs_drain_goes_first_and_a_dead_machine_last(fleet, cluster, compute, rollout):
+    slurm, dead, busy, idle, earlier = compute(4)
+    slurm.kill(dead.name)
+    slurm.down(dead.name, "waits for a part")
+    slurm.drain(earlier.name, "tiebeam job 1.5")
+    order = []
+    for bmc in fleet.bmcs:
+        bmc.host.at_boot = [functools.partial(order.append, bmc.name)]
+    with slurm.occupied(busy.name):
+        job = rollout(fleet)
+        slurm.wait_for(busy.name, "draining")
+    cluster.result(job).check()
+    assert order == [earlier.name, idle.name, busy.name, dead.name]
+
+
+def preview(client, devices):
+    return client.exec("device_reboot", {"devices": devices}, dry_run=True).output
+
+
+@pytest.mark.long
+def test_a_dry_run_and_a_plan_show_slurms_reason(fleet, cluster, compute):
+    slurm, wet, healthy = compute(2)
+    slurm.down(wet.name, LEAK)
+    lines = preview(fleet.client, fleet.devices)
+    assert LEAK in lines[wet.name] and "Slurm" not in lines[healthy.name], lines
+    (warning,) = cluster.exec("firmware_update", fleet.selection()).check().warnings
+    assert warning.startswith(f"{wet.name}: ") and LEAK in warning
+
+
+def test_group_sinfo_selects_or_spares_the_machines_with_a_reason(fleet, cluster, compute):
+    slurm, wet, healthy = compute(2)
+    wet.host.lose_power()
+    slurm.down(wet.name, LEAK)
+    assert list(preview(fleet.client, "group:sinfo")) == [wet.name]
+    assert [row["devices"] for row in fleet.plan(devices="group:sinfo")["rows"]] == [wet.name]
+    others = f"{fleet.devices},!group:sinfo"
+    assert list(cluster.output("device_reboot", ROLLING, devices=others)) == [healthy.name]
+    fleet.update(devices=others).check()
+    assert (healthy.host.boots, healthy.versions) == (2, {"BIOS": "2.0"})
+    assert (wet.host.resets, wet.posts) == ([], [])
+
+
+@pytest.mark.long
+def test_only_group_sinfo_needs_an_answer_from_slurm(fleet, cluster, compute):
+    slurm, bmc = compute(1)
+    slurm.kill("slurmctld")
+    others = f"{fleet.devices},!group:sinfo"
+    for job in [cluster.start("device_reboot", devices=others), fleet.begin(devices=others)]:
+        assert_declined(cluster.result(job), "needs an answer from Slurm")
+    assert (bmc.host.resets, bmc.posts) == ([], [])
+    cluster.output("device_reboot", devices=fleet.devices)
+
+
+def test_group_sinfo_takes_no_permit_to_a_foreign_device(fleet, cluster, compute):
+    slurm, own, foreign = compute(2)
+    holder = cluster.user(fleet.model, "monitor")
+    permit = {"to": fleet.model, "may": ["device_reboot", "firmware_update"]}
+    for devices in ("group:sinfo", f"{fleet.devices},!group:sinfo"):
+        with pytest.raises(tiebeam.InvalidParameter, match="group:sinfo"):
+            cluster.output("permit_issue", permit, devices=devices)
+    cluster.output("permit_issue", permit, devices=own.name)
+    slurm.drain(foreign.name, "bad DIMM")
+    for devices in ("group:sinfo", f"{own.name},group:sinfo", f"{fleet.devices},!group:sinfo"):
+        with pytest.raises(tiebeam.Forbidden):
+            holder.exec("device_reboot", {"devices": devices})
+    call = fleet.selection(devices="group:sinfo", unseen=True)
+    with contextlib.suppress(tiebeam.Forbidden):
+        assert not holder.exec("firmware_update", call, check=False, timeout=PATIENCE).ok
+    holder.exec("device_reboot", {"devices": f"{own.name},!group:sinfo"}, timeout=PATIENCE)
+    assert (own.host.boots, foreign.host.resets, foreign.posts) == (1, [], [])
+
+
+def return_as_told(slurm, result, *bmcs):
+    """Runs the command in the result's only warning, which must name just these machines."""
+    (warning,) = result.warnings
+    command = shlex.split(warning.partition("run: ")[2])
+    assert command[0] == "scontrol", warning
+    assert names_in(warning.split()[0]) == [bmc.name for bmc in bmcs]
+    assert all(slurm.state(bmc.name) in ("down", "drained") for bmc in bmcs)
+    slurm.run(*command)
+    for bmc in bmcs:
+        slurm.wait_for(bmc.name, "idle")
+
+
+@pytest.mark.long
+def test_a_plain_reboot_says_how_the_machine_returns(fleet, cluster, compute):
+    slurm, bmc = compute(1)
+    lose_slurmd_at_boot(slurm, bmc)
+    result = cluster.exec("device_reboot", devices=bmc.name).check()
+    # `-b` reports a boot, which Slurm notices only in a later second than the last response.
+    time.sleep(2)
+    slurm.start_slurmd(bmc.name, "-b")
+    slurm.wait_for(bmc.name, "down")
+    assert "unexpectedly rebooted" in slurm.reason(bmc.name)
+    return_as_told(slurm, result, bmc)
+    unscheduled = fleet.machine(["BIOS"], ssh=True)
+    assert not cluster.exec("device_reboot", devices=unscheduled.name).check().warnings
+
+
+@pytest.mark.long
+def test_a_rollout_without_resume_warns_once(fleet, cluster, compute):
+    slurm, *drained = compute(2)
+    return_as_told(slurm, cluster.result(roll(fleet, resume=False, batch=2)).check(), *drained)
+
+
+@pytest.mark.long
+def test_a_cancelled_rollout_names_only_the_machine_that_stays_drained(fleet, cluster, compute):
+    slurm, _, caught, _ = compute(3)
+    booting, job = caught.gate("post"), roll(fleet)
+    booting.wait()
+    fleet.client.cancel(job)
+    result = cluster.result(job)
+    assert result.name == "CANCELLED", result
+    booting.open()
+    return_as_told(slurm, result, caught)
+
+
+@pytest.mark.long
+def test_the_reboot_route_drains_and_resumes_without_a_warning(cluster, compute):
+    slurm, bmc = compute(1)
+    tls = ssl.create_default_context(cafile=cluster.ca_file)
+    options = {"verify": tls, "auth": ("admin", PASSWORD), "timeout": PATIENCE, "trust_env": False}
+    url, booting = f"{cluster.nodes[0].url}/api/v2/reboot?h={bmc.name}", bmc.gate("post")
+    assert httpx.post(f"{url}&resume=perhaps", **options).status_code == 400
+    started = httpx.post(f"{url}&drain=true&resume=true", **options).raise_for_status().json()
+    booting.wait()
+    assert slurm.state(bmc.name) == "drained"
+    booting.open()
+    assert not cluster.result(started["task_id"]).check().warnings
+    assert (slurm.word(bmc.name), bmc.host.boots) == ("idle", 1)
+
+
+@pytest.mark.long
+def test_an_update_warns_if_power_saving_hides_a_missing_slurmd(fleet, cluster, compute):
+    slurm, hidden, awake = compute(2, POWER_SAVING + "SuspendTime=3600")
+    booting, job = hidden.gate("post"), update(fleet)
+    booting.wait()
+    slurm.kill(hidden.name)
+    # Unlike the end of `SuspendTime`, this command lifts the drain.
+    mark = slurm.reason(hidden.name)
+    slurm.run("scontrol", "update", f"nodename={hidden.name}", "state=power_down")
+    slurm.wait_for(hidden.name, "idle~")
+    slurm.drain(hidden.name, mark)
+    slurm.wait_for(hidden.name, "drained~")
+    booting.open()
+    (warning,) = [line for line in cluster.result(job).check().warnings if "not seen" in line]
+    assert hidden.name in warning and "idle~" in warning
+    assert not fleet.site.held(hidden.name) and slurm.word(awake.name) == "idle"
 
 
 def warned_of_power_saving(fleet):

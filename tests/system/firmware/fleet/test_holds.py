@@ -84,6 +84,7 @@ def test_a_machine_that_was_not_responding_is_drained_and_resumed(fleet, slurm, 
 
 @pytest.mark.long
 def test_a_drain_by_a_person_during_the_update_stays_and_stops_the_update(fleet, slurm, compute):
+    fleet.cluster.output("device_set", devices=compute.name, up_s=3)
     following = fleet.machine(["BIOS"])
     writing, job = compute.gate("write"), fleet.begin()
     writing.wait()
