@@ -124,9 +124,10 @@ def test_a_network_boot_survives_the_shutdown(site, cluster):
     assert (bmc.host.resets, bmc.host.boot_sources) == (GENTLE, ["Pxe"])
 
 
-def shutting_down(site, down_s=60):
+def shutting_down(site, down_s=60, **fields):
     """A machine that has taken the request, and whose power stays on until the test cuts it."""
-    bmc = site.machine(ssh=True, device={"ladder": ["shutdown", "reset"], "down_s": down_s})
+    device = {"ladder": ["shutdown", "reset"], "down_s": down_s} | fields
+    bmc = site.machine(ssh=True, device=device)
     bmc.host.ignores = {"GracefulShutdown"}
     job = site.cluster.start("device_reboot", devices=bmc.name)
     wait_for("the request", lambda: bmc.host.resets)
@@ -134,10 +135,56 @@ def shutting_down(site, down_s=60):
     return bmc, job
 
 
+def assert_finishes_late(cluster, bmc, stop_services):
+    """Asserts that a system may go off after `down_s`, and is then switched on."""
+    bmc.host.ignores = {"GracefulShutdown"}
+    job = cluster.start("device_reboot", devices=bmc.name)
+    wait_for("the request", lambda: bmc.host.resets)
+    stop_services()
+
+    def is_awaited():
+        assert bmc.host.resets == ["GracefulShutdown"]
+        return "still shuts down" in str(cluster.client.info(job))
+
+    wait_for("the end of down_s", is_awaited, pause=0.3)
+    wait_polls(bmc, 3)
+    bmc.host.lose_power()
+    assert cluster.result(job).check().output[bmc.name]["by"] == "shutdown"
+    assert (bmc.host.resets, bmc.host.up) == (GENTLE, True)
+
+
+def test_a_slow_shutdown_is_not_reset(site, cluster):
+    with socket.create_server((site.farm.host, 0), backlog=1000) as service, socket.socket() as new:
+        address = service.getsockname()
+        bmc = site.machine(device={"checks": [f"port:{address[1]}"], "down_s": 3})
+        new.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        bmc.host.at_boot = [new.listen]
+
+        def stop_service():
+            service.close()
+            new.bind(address)
+
+        assert_finishes_late(cluster, bmc, stop_service)
+
+
 @pytest.mark.long
-def test_a_system_that_hangs_in_its_shutdown_is_reset_after_down_s(site, cluster):
+def test_a_slow_shutdown_as_the_last_step_does_not_leave_the_machine_off(site, cluster):
+    bmc = inhibited(site, {"ladder": ["ssh", "shutdown"], "down_s": 3})
+    assert_finishes_late(cluster, bmc, lambda: setattr(bmc.host, "up", False))
+
+
+@pytest.mark.long
+def test_a_machine_that_hung_before_its_shutdown_does_not_get_up_s(cluster, hung):
     # A wait for `up_s` would outlast the test.
-    bmc, job = shutting_down(site, down_s=5)
+    cluster.output("device_set", devices=hung.name, down_s=1)
+    hung.host.ignores = {"GracefulShutdown"}
+    reboot(cluster, hung, ladder=["shutdown", "reset"]).check()
+    assert hung.host.resets == ["GracefulShutdown", "ForceRestart"]
+
+
+@pytest.mark.long
+def test_a_system_that_hangs_in_its_shutdown_is_reset_after_up_s(site, cluster):
+    bmc, job = shutting_down(site, down_s=5, up_s=10)
     cluster.result(job).check()
     assert bmc.host.resets == ["GracefulShutdown", "ForceRestart"]
 
@@ -169,7 +216,7 @@ def test_a_machine_is_switched_on_after_the_masters_death(site, cluster, death):
 
 @pytest.mark.long
 def test_a_machine_that_goes_off_at_the_last_moment_is_switched_on(site, cluster):
-    bmc, job = shutting_down(site, down_s=5)
+    bmc, job = shutting_down(site, down_s=5, up_s=10)
     # The job waits for this task between its two steps.
     task = bmc.add_task("Running")
     wait_for("its wait", lambda: "writes firmware" in str(cluster.client.info(job)), pause=0.3)
