@@ -7,7 +7,7 @@ import pytest
 import tiebeam
 
 from lab.cluster import own_address, wait_for
-from lab.devices import new_name
+from lab.devices import new_name, register
 from lab.records import wait_for_record
 from lab.shell import Shell
 from lab.sshd import open_sshd
@@ -119,6 +119,26 @@ def test_a_terminal_folds_equal_outputs(cluster, terminal):
     screen = terminal(f"device run devices: c[01-04] program: {program}")
     assert re.search(r"c\[01-02,04\].*\s+6.1.0-28", screen), screen
     assert re.search(r"c03.*\s+6.1.0-17", screen), screen
+
+
+def test_a_terminal_does_not_fold_outputs_that_differ_before_their_last_lines(cluster, terminal):
+    program = define(cluster, "[ $1 = c03 ] && echo 6.1.0-17 || echo 6.1.0-28; seq 11")
+    screen = terminal(f"device run devices: c[01-04] program: {program}")
+    assert re.findall(r"^(\S+): ok", screen, re.MULTILINE) == ["c[01-02,04]", "c03"], screen
+
+
+def test_the_banner_of_sshd_is_no_part_of_an_output(cluster, terminal, tmp_path):
+    (tmp_path / "banner").write_text("Authorized use only.\n" * 12)
+    with open_sshd(tmp_path, f"Banner {tmp_path}/banner") as sshd:
+        usual, old = (register(cluster, sshd) for _ in range(2))
+        program = define(cluster, f"[ $1 = {old} ] && echo 6.1.0-17 || echo 6.1.0-28")
+        screen = terminal(f"device run devices: {usual},{old} program: {program}")
+        script = f"[ $1 = {old} ] && echo no disk || echo no memory >&2; exit 3"
+        rows = run(cluster, [usual, old], script).output
+    cluster.output("device_remove", devices=[usual, old])
+    assert re.search(rf"{usual}.*\s+6.1.0-28\s+{old}.*\s+6.1.0-17", screen), screen
+    assert "no disk" in rows[old]["error"] and "no memory" in rows[usual]["error"], rows
+    assert "Authorized" not in f"{screen}{rows}" and "logged-in" not in f"{screen}{rows}"
 
 
 @pytest.mark.long
