@@ -88,6 +88,23 @@ def test_the_version_decides_when_the_task_is_forgotten(site):
     assert flash.bmc.count["bmc_resets"] == 0
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("is_staged", [False, True])
+def test_a_task_that_vanishes_is_named_if_the_old_version_stays(site, is_staged):
+    flash = Flash(site, "BIOS", version=None if is_staged else "1.0")
+    write = flash.start_until("write")
+    flash.goes_on(looks=3)
+    flash.bmc.forget_task(flash.bmc.updates[0].task["@odata.id"])
+    # A poll that has begun must not see the task's end.
+    flash.goes_on(looks=2)
+    write.open()
+    if is_staged:
+        assert "vanished" not in str(flash.ends("updated", writes=1))
+    else:
+        flash.ends("failed", writes=1, saying="task vanished at 40 %")
+        assert "The image is being written" in flash.cluster.result(flash.job).description
+
+
 def test_an_unchanged_version_is_a_failure_whatever_the_task_says(site):
     flash = Flash(site, version="1.0")
     flash.start().ends("failed", writes=1, saying="1.0")

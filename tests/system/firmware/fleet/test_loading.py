@@ -120,7 +120,7 @@ def test_a_description_for_the_firmware_action_service_is_read(site):
     load(site, "fas.json")
     wanted = {"version": "C27", "order": "21.3.0-4", "needs": {"power": ["off"]}}
     wanted |= {"restart": "host", "wait_s": 30, "settle_s": 60}
-    wanted["fits"] = fits | {"makers": ["giga*"], "ids": ["bios:*"]}
+    wanted["fits"] = fits | {"makers": ["giga*"], "ids": ["bios:*"], "types": ["nodeBMC"]}
     assert wanted.items() <= stored(site, "fas").items()
 
 

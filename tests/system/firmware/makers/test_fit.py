@@ -130,7 +130,27 @@ def test_a_corrected_description_of_a_known_image_warns(rack, file):
 
 def test_each_ignored_key_of_fas_is_named(rack):
     ignored = " ".join(line for line in fas_warnings(rack, boardRevision="B") if "ignored" in line)
-    assert "deviceType" in ignored and "boardRevision" in ignored and "fileName" not in ignored
+    assert "boardRevision" in ignored and "deviceType" not in ignored and "fileName" not in ignored
+
+
+def test_an_image_of_fas_fits_only_its_device_type(rack):
+    node, chassis = (rack.machine(CrayEx, name) for name in ("x3000c0s1b0", "x3000c0b0"))
+    labelled, own_word = (
+        rack.machine(CrayEx, device={"labels": {"type": word}}) for word in ("nodeBMC", "gpu")
+    )
+    untyped = rack.machine(CrayEx)
+    for kind, version in (("nodeBMC", "1.7.5"), ("chassisBMC", "1.8.0")):
+        fields = {"deviceType": kind, "manufacturer": "cray", "models": ["WNC"]}
+        fields |= {"targets": ["Recovery"], "fileName": f"{kind}.itb"}
+        fields |= {"firmwareVersion": f"nc.{version}", "semanticFirmwareVersion": version}
+        image = image_bytes("Recovery", f"nc.{version}")
+        rack.put({f"{kind}.json": json.dumps(fields).encode(), f"{kind}.itb": image})
+        rack.load(f"{kind}.json")
+    plan = rack.plan(no_way_back=True)
+    chosen = {bmc: column(plan, bmc, "image")["Recovery"].lower() for bmc in rack.bmcs}
+    assert [chosen[bmc] for bmc in (node, labelled, chassis)] == ["nodebmc"] * 2 + ["chassisbmc"]
+    # Without a type, the newest image fits.
+    assert [chosen[bmc] for bmc in (untyped, own_word)] == ["chassisbmc"] * 2
 
 
 @pytest.mark.parametrize(
