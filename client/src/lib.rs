@@ -107,6 +107,7 @@ mod history_pages;
 mod http_transport;
 mod job_description;
 mod job_search;
+mod json_rpc;
 mod known_nodes;
 mod master_probe;
 mod node_address;

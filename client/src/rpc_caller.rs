@@ -13,6 +13,7 @@ use crate::http_transport::{
     BufferedHttpResponse, ClientHttpRequest, ClientHttpTransport, GatewayError, HttpSendFailure,
     was_left_early,
 };
+use crate::json_rpc::{build_json_rpc_request, extract_rpc_result, request_body};
 use crate::known_nodes::KnownClusterNodes;
 use crate::master_probe::MasterProbe;
 use crate::node_address::NodeAddress;
@@ -425,14 +426,6 @@ impl RetryingRpcSender {
     }
 }
 
-fn build_json_rpc_request(method: &str, params: &Value, id: usize) -> Value {
-    json!({"jsonrpc": "2.0", "id": id, "method": method, "params": params})
-}
-
-fn request_body(method: &str, params: &Value) -> Vec<u8> {
-    build_json_rpc_request(method, params, 1).to_string().into_bytes()
-}
-
 fn body_without_wait(call: &OutgoingRpcCall<'_>) -> Vec<u8> {
     let mut params = call.params.clone();
     if let Some(wait_s) = params.pointer_mut("/1/wait_s") {
@@ -583,31 +576,6 @@ fn parse_response(
         return Ok(answer);
     }
     extract_rpc_result(answer, call.method, &address.to_string())
-}
-
-fn extract_rpc_result(mut answer: Value, method: &str, address: &str) -> Result<Value, Error> {
-    if let Some(error) = answer.get("error").filter(|error| !error.is_null()) {
-        return Err(match (RpcError::from_json(error), error["code"].as_i64()) {
-            (Some(known), _) => Error::Rpc(known),
-            (None, Some(code)) => Error::RpcUnknown {
-                code,
-                message: error["message"].as_str().unwrap_or("unknown error").to_owned(),
-            },
-            (None, None) => malformed_response(method, address, "an error without a code"),
-        });
-    }
-    match answer.get_mut("result") {
-        Some(result) => Ok(result.take()),
-        None => Err(malformed_response(method, address, "neither result nor error")),
-    }
-}
-
-fn malformed_response(method: &str, address: &str, reason: &str) -> Error {
-    Error::Answer {
-        address: address.to_owned(),
-        method: method.to_owned(),
-        reason: reason.to_owned(),
-    }
 }
 
 /// The start of a body, as one line for a message.
