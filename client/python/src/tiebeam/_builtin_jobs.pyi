@@ -295,9 +295,7 @@ class BuiltInJobs(Generic[R]):
         message names the node. `env` and `stdin` are recorded only as salted hashes. Their values
         are withheld from the output, except for words such as `true`, short numbers, and the
         variables in `env_public`. `argv` is recorded in plaintext, so pass secrets through `stdin`.
-        A program cannot gain privileges (`sudo` fails), so use `user: root` instead. Regardless of
-        `timeout_s`, the job ends one hour after it has begun, unless you set `deadline_s` next to
-        `params`.
+        A program cannot gain privileges (`sudo` fails), so use `user: root` instead.
 
         Args:
             argv: the full path of the program, followed by its arguments
@@ -367,8 +365,8 @@ class BuiltInJobs(Generic[R]):
         Delete a path from the `app` section of the configuration. Deletes the value at `path` and
         everything below it. `app` itself remains as an empty map. If the path does not exist, the
         job changes nothing and gives a warning. With `expect_revision`, the job ends in `conflict`
-        unless the last change at or below the path was in that revision. `config_rollback` restores
-        what was deleted, except secrets. Returns the diff.
+        unless the last change at or below the path was in that revision. `config_undo` restores
+        what was deleted. Returns the diff.
 
         Args:
             path: the path to delete, below `app`, such as app/web/port
@@ -453,6 +451,21 @@ class BuiltInJobs(Generic[R]):
                 the path must not exist
             nulls: what a null does: `remove` removes the key, and `keep` stores the null as a value
         """
+    def config_move(
+        self, *,
+        from_: str,
+        to: str,
+    ) -> R:
+        """
+        Rename a value or a subtree, with its secrets. Moves what is at `from` to `to` in one
+        revision. Schemas and permits stay where they are, and a schema at `to` must mark each
+        secret. One permit must allow `config_get` and `config_delete` for `from`, and `config_set`
+        for `to`. Returns the diff.
+
+        Args:
+            from_: the path to rename, below `app`
+            to: its new path, which must not exist yet
+        """
     def config_revert(
         self, *,
         job_id: str,
@@ -529,6 +542,7 @@ class BuiltInJobs(Generic[R]):
         self, *,
         revision: int | str,
         strict: bool | None = ...,
+        secrets: bool | None = ...,
     ) -> R:
         """
         Undo one revision and keep later changes. Restores each path that the revision changed to
@@ -540,6 +554,8 @@ class BuiltInJobs(Generic[R]):
         Args:
             revision: the revision to undo, as listed by config_log
             strict: fail and change nothing if an item cannot be restored (default: false)
+            secrets: also bring back the secrets below `app` that it replaced or deleted; they are
+                kept for a day (default: false)
         """
     def config_wait(
         self, *,
@@ -2383,9 +2399,9 @@ class BuiltInJobs(Generic[R]):
     ) -> R:
         """
         Stop nodes from running new commands. A suspended node runs no commands for jobs until you
-        call `node_resume`. Jobs skip it with a warning. It stays in the cluster, and votes and
-        serves requests as before. Commands that are already running continue. Returns `{suspended:
-        [node]}`, the list of all suspended nodes.
+        call `node_resume`. Jobs skip it with a warning, also those that have begun on other nodes.
+        It stays in the cluster, and votes and serves requests as before. Commands that are already
+        running continue. Returns `{suspended: [node]}`, the list of all suspended nodes.
 
         Args:
             nid: the nodes to suspend: ids, names, `label=value`, `group:g` or `all`
@@ -2461,7 +2477,8 @@ class BuiltInJobs(Generic[R]):
             may: for devices: device_status, device_reboot[/maintenance or /network],
                 device_power[/TO], device_run[/PROGRAM], firmware_update; for paths: config_get,
                 config_set, config_merge, config_delete, config_log, config_diff, config_blame,
-                config_undo; for the path app: cluster_export, cluster_diff
+                config_undo, config_schema_set/secrets, template_servers; for the path app:
+                cluster_export, cluster_diff
             devices: the devices that the permit covers: any selector except `failed:JOB`
             paths: paths below `app`, in place of `devices`
             reveal: let config_get return the secrets at `paths` (default: false)
