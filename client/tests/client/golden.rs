@@ -99,6 +99,7 @@ const GOLDEN: &[(&str, Rendering)] = &[
     }),
     ("config-rollback", |s| config::set::render_change_diff(&replies::planned_result(), s)),
     ("config-undo", |s| config::set::render_change_diff(&replies::planned_result(), s)),
+    ("config-move", |s| config::set::render_change_diff(&replies::planned_result(), s)),
     ("config-import", |s| config_diff::render_config_diff(&json!([]), s)),
     ("config-edit", |s| config_diff::render_config_diff(&json!([]), s)),
     ("config-delete", |s| config_diff::render_config_diff(&replies::record()["change"], s)),
@@ -192,8 +193,8 @@ fn every_command_has_golden_files_and_every_file_a_command() {
             name => expected.push(name.to_owned()),
         }
     }
-    // That command prints nothing, because it becomes another program.
-    expected.retain(|name| name != "config-env");
+    // `config env` becomes another program, and an export is a file that no screen changes.
+    expected.retain(|name| !["config-env", "config-export"].contains(&name.as_str()));
     for name in expected {
         assert!(GOLDEN.iter().any(|(golden, _)| *golden == name), "{name} has no golden file");
     }
