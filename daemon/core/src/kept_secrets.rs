@@ -19,8 +19,8 @@ const KEPT_US: u64 = 86_400 * 1_000_000;
 /// All secrets of a full configuration fit.
 const BYTES_MAX: usize = tiebeam_proto::limits::CONFIG_LIMITS.1;
 
-/// Encrypted secrets, by the hash that diffs and records show for each.
-pub type SealedByDigest = BTreeMap<String, Value>;
+/// Encrypted secrets, by their paths. A hash would not do, because anybody can store a copy of one.
+pub type SealedByPath = BTreeMap<String, Value>;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct KeptSecrets {
@@ -33,7 +33,7 @@ struct Kept {
     expires_us: u64,
     until: Option<Time>,
     bytes: usize,
-    secrets: SealedByDigest,
+    secrets: SealedByPath,
 }
 
 impl KeptSecrets {
@@ -42,7 +42,7 @@ impl KeptSecrets {
     }
 
     /// The secrets that this revision has taken away.
-    pub fn of_revision(&self, revision: u64, now: Now) -> Option<&SealedByDigest> {
+    pub fn of_revision(&self, revision: u64, now: Now) -> Option<&SealedByPath> {
         let kept = self.by_revision.get(&revision)?;
         now.is_before_expiry(kept.expires_us, kept.until).then_some(&kept.secrets)
     }
@@ -70,10 +70,10 @@ pub fn hidden_secrets(at: ConfigPath, value: &Value) -> Vec<(ConfigPath, &str)> 
 }
 
 /// The ciphertexts that `config` has for the secrets of a redacted value at `at`.
-pub fn sealed_secrets(config: &ConfigTree, at: ConfigPath, value: &Value) -> SealedByDigest {
+pub fn sealed_secrets(config: &ConfigTree, at: ConfigPath, value: &Value) -> SealedByPath {
     let sealed = |(at, digest): (ConfigPath, &str)| {
         let stored = config.get(&at)?.to_sealed_value();
-        (sealed_secret_digest(&stored) == Some(digest)).then(|| (digest.to_owned(), stored))
+        (sealed_secret_digest(&stored) == Some(digest)).then(|| (at.as_str().to_owned(), stored))
     };
     hidden_secrets(at, value).into_iter().filter_map(sealed).collect()
 }
@@ -84,7 +84,7 @@ impl State {
         if self.feature_level < crate::feature_level::KEPT_SECRETS {
             return;
         }
-        let mut secrets = SealedByDigest::new();
+        let mut secrets = SealedByPath::new();
         for change in changes {
             let at = ConfigPath::from_unchecked(&change.path);
             if let Some(old) = change.old.as_ref().filter(|_| at.section() == "app") {

@@ -57,10 +57,11 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
 /// redacted.
 fn check_secrets(run: &Run, args: &MoveArgs, value: &Value) -> Result<(), JobError> {
     let sealed = sealed_secrets(&run.config(), args.from.clone(), value);
-    let [sources, targets] = [&args.from, &args.to].map(|at| {
-        let secrets = kept_secrets::hidden_secrets(at.clone(), value).into_iter();
-        Vec::from_iter(secrets.filter(|(_, digest)| sealed.contains_key(*digest)).map(|it| it.0))
-    });
+    let [sources, targets] =
+        [&args.from, &args.to].map(|at| kept_secrets::hidden_secrets(at.clone(), value));
+    let pairs = sources.into_iter().zip(targets).map(|(from, to)| (from.0, to.0));
+    let (sources, targets): (Vec<_>, Vec<_>) =
+        pairs.filter(|(from, _)| sealed.contains_key(from.as_str())).unzip();
     let revealable = revealable_paths(run);
     let mut pairs = sources.iter().zip(&targets);
     if let Some((source, _)) =

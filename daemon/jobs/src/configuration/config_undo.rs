@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use tiebeam_core::config::path::{path, without_descendants};
 use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::job::path_lock::PathLock;
-use tiebeam_core::kept_secrets::SealedByDigest;
+use tiebeam_core::kept_secrets::SealedByPath;
 use tiebeam_core::{ConfigPath, config, feature_level, templates};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::record::{Change, is_hidden_secret};
@@ -96,10 +96,11 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
     }
     let state = run.state();
     let kept = state.kept_secrets.of_revision(revision, run.caller_and_time().now);
-    let mut sealed = restored_secrets::present(&run, &paths);
-    let has_kept = kept.is_some_and(|kept| kept.keys().any(|it| !sealed.contains_key(it)));
+    let kept = kept.cloned().unwrap_or_default();
+    let mut sealed = restored_secrets::surviving(&run, (revision, &record), &paths, &kept);
+    let has_kept = kept.iter().any(|(path, secret)| sealed.get(path) != Some(secret));
     if args.secrets {
-        sealed.extend(kept.cloned().unwrap_or_default());
+        sealed.extend(kept);
     } else if has_kept {
         run.warn(format!(
             "revision {revision} has replaced or deleted a secret. To bring that back too, run: \
@@ -146,7 +147,7 @@ fn members<'a>(at: &ConfigPath, value: Option<&'a Value>) -> Option<&'a Map<Stri
 struct Undo<'a> {
     run: &'a Run,
     /// The secrets that can be put back.
-    sealed: SealedByDigest,
+    sealed: SealedByPath,
     /// Whether the caller has asked for the replaced secrets too.
     has_secrets: bool,
     left_out: Vec<String>,

@@ -1,30 +1,83 @@
 //! Finds the ciphertexts for the secrets of an old value, of which the history has only hashes.
 
 use crate::framework::error::list_some;
+use crate::shared::change_paths::{MOVE, MoveArgs};
 use crate::shared::config_path_permits::permitted_paths;
 use crate::{JobError, Run};
 use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::ConfigPath;
-use tiebeam_core::config::tree::sealed_ciphertext;
-use tiebeam_core::kept_secrets::{SealedByDigest, hidden_secrets, sealed_secrets};
+use tiebeam_core::config::tree::{ConfigTree, sealed_ciphertext, sealed_secret_digest};
+use tiebeam_core::kept_secrets::{SealedByPath, hidden_secrets, sealed_secrets};
+use tiebeam_proto::record::JobRecord;
 
-/// The secrets that are now at or below these paths of `app`. One that was moved between them can
-/// go back without being kept.
-pub(super) fn present(run: &Run, paths: &[ConfigPath]) -> SealedByDigest {
+fn present_at(run: &Run, at: &ConfigPath) -> SealedByPath {
     let state = run.state();
-    let of_path = |at: &ConfigPath| {
-        Some(sealed_secrets(&state.config, at.clone(), &state.config.redacted_value(at)?))
-    };
-    paths.iter().filter(|at| at.section() == "app").filter_map(of_path).flatten().collect()
+    let value = state.config.redacted_value(at).filter(|_| at.section() == "app");
+    value.map(|it| sealed_secrets(&state.config, at.clone(), &it)).unwrap_or_default()
+}
+
+/// The secrets at or below `at`, by the paths that they had in `old`. One that was moved since is
+/// known by its hash, unless `old` also has a copy of that hash.
+pub(super) fn by_old_paths(run: &Run, at: &ConfigPath, old: &ConfigTree) -> SealedByPath {
+    let mut present = present_at(run, at);
+    if present.is_empty() {
+        return present;
+    }
+    let app = ConfigPath::root().child("app");
+    let values = old.redacted_value(&app).unwrap_or_default();
+    let mut places = BTreeMap::<&str, Vec<ConfigPath>>::new();
+    for (path, digest) in hidden_secrets(app, &values) {
+        places.entry(digest).or_default().push(path);
+    }
+    for secret in present.clone().into_values() {
+        let places = sealed_secret_digest(&secret).and_then(|digest| places.get(digest));
+        if let Some([only]) = places.map(Vec::as_slice) {
+            present.insert(only.as_str().to_owned(), secret);
+        }
+    }
+    present
+}
+
+/// The secrets that an undo can put back although it does not ask for the kept ones, by their old
+/// paths: those that the revision has left in place, or has only moved among `paths`.
+pub(super) fn surviving(
+    run: &Run,
+    (revision, record): (u64, &JobRecord),
+    paths: &[ConfigPath],
+    kept: &SealedByPath,
+) -> SealedByPath {
+    let state = run.state();
+    let mut present: SealedByPath = paths.iter().flat_map(|at| present_at(run, at)).collect();
+    let texts = BTreeSet::from_iter(present.values().filter_map(sealed_ciphertext));
+    let mut moved = kept.clone();
+    moved.retain(|_, secret| sealed_ciphertext(secret).is_some_and(|it| texts.contains(it)));
+    // A move says where its secrets came from, also when they are no longer kept.
+    if *record.name == *MOVE {
+        let MoveArgs { from, to } = MoveArgs::read(&record.parameters);
+        for (path, secret) in &present {
+            let at = ConfigPath::from_unchecked(path);
+            if to.covers(&at) && state.config.revision_at(&at) == Some(revision) {
+                let old = at.segments().skip(to.depth()).fold(from.clone(), |up, it| up.child(&it));
+                moved.insert(old.as_str().to_owned(), secret.clone());
+            }
+        }
+    }
+    present.extend(moved);
+    present
+}
+
+fn find<'a>(sealed: &'a SealedByPath, path: &ConfigPath, digest: &str) -> Option<&'a Value> {
+    sealed.get(path.as_str()).filter(|secret| sealed_secret_digest(secret) == Some(digest))
 }
 
 /// Returns `old` with each secret that `sealed` has in place of its hash.
-pub(super) fn fill_in(at: &ConfigPath, old: &Value, sealed: &SealedByDigest) -> Value {
+pub(super) fn fill_in(at: &ConfigPath, old: &Value, sealed: &SealedByPath) -> Value {
     let mut filled = old.clone();
     for (path, digest) in hidden_secrets(at.clone(), old) {
         let mut names = path.segments().skip(at.depth());
         let place = names.try_fold(&mut filled, |map, name| map.get_mut(&*name));
-        if let Some((place, secret)) = place.zip(sealed.get(digest)) {
+        if let Some((place, secret)) = place.zip(find(sealed, &path, digest)) {
             place.clone_from(secret);
         }
     }
@@ -36,7 +89,7 @@ pub(super) fn check_complete(
     run: &Run,
     at: &ConfigPath,
     old: &Value,
-    sealed: &SealedByDigest,
+    sealed: &SealedByPath,
 ) -> Result<(), JobError> {
     let settable = permitted_paths(run, "config_set");
     for (path, digest) in hidden_secrets(at.clone(), old) {
@@ -45,7 +98,7 @@ pub(super) fn check_complete(
                 "to bring back the secret at {path}, your permit must also allow config_set there"
             )));
         }
-        if !sealed.contains_key(digest) {
+        if find(sealed, &path, digest).is_none() {
             return Err(JobError::Failed(format!(
                 "the old secret of {path} is not kept any more, so nothing was changed. Undo \
                  without `secrets`, and set it again"
