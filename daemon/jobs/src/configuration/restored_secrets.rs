@@ -1,8 +1,10 @@
 //! Finds the ciphertexts for the secrets of an old value, of which the history has only hashes.
 
 use crate::framework::error::list_some;
+use crate::shared::app_config_writes::secret_paths;
 use crate::shared::change_paths::{MOVE, MoveArgs};
 use crate::shared::config_path_permits::permitted_paths;
+use crate::shared::secret_warnings::marking_advice;
 use crate::{JobError, Run};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -106,6 +108,28 @@ pub(super) fn check_complete(
         }
     }
     Ok(())
+}
+
+/// Warns of the secrets that this job puts at a path whose mark has been removed since.
+pub(super) fn warn_of_missing_marks(run: &Run) {
+    let config = run.config();
+    let mut unmarked = Vec::new();
+    for change in run.config_changes() {
+        let at = ConfigPath::from_unchecked(&change.path);
+        let Some(value) = change.value.as_ref().filter(|_| at.section() == "app") else { continue };
+        let placed = sealed_secrets(&config, at.clone(), value).into_keys();
+        let marked = BTreeSet::from_iter(secret_paths(run, &at, value));
+        let placed = placed.map(|path| ConfigPath::from_unchecked(&path));
+        unmarked.extend(placed.filter(|path| !marked.contains(path)));
+    }
+    if !unmarked.is_empty() {
+        run.warn(format!(
+            "no schema marks this secret any more, so its next value would be stored in clear: \
+             {}. Before you change it, {}",
+            list_some(&unmarked, 20),
+            marking_advice(run, &unmarked)
+        ));
+    }
 }
 
 /// Warns of the secrets that this job puts at a path, and that an older cluster key encrypts.

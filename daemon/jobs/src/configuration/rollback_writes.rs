@@ -46,6 +46,7 @@ pub(crate) fn finish_rollback(
         )));
     }
     super::restored_secrets::warn_of_old_keys(run);
+    super::restored_secrets::warn_of_missing_marks(run);
     left_out.into_iter().for_each(|line| run.warn(format!("left out: {line}")));
     Ok(json!(run.config_changes()))
 }
