@@ -5,6 +5,7 @@ use super::restored_secrets;
 use super::rollback_writes::{self, missing_rights_reason};
 use crate::configuration::rollback_rules;
 use crate::framework::params::params;
+use crate::shared::app_config_writes::without_secrets;
 use crate::shared::config_path_permits::{covering_permits, permitted_paths};
 use crate::shared::template_changes::{
     changed_templates, check_files_are_free, retract_files, with_config,
@@ -15,7 +16,7 @@ use std::collections::BTreeSet;
 use tiebeam_core::config::path::{path, without_descendants};
 use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::job::path_lock::PathLock;
-use tiebeam_core::kept_secrets::SealedByPath;
+use tiebeam_core::kept_secrets::{SealedByPath, hidden_secrets};
 use tiebeam_core::{ConfigPath, config, feature_level, templates};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::record::{Change, is_hidden_secret};
@@ -176,7 +177,13 @@ impl Undo<'_> {
             }
             return Ok(());
         }
-        match members(at, old.xor(new)) {
+        // A plain undo has brought back the other keys of a map that a single value had replaced.
+        let is_rest_back = |old: &&Value| {
+            let secrets = hidden_secrets(at.clone(), old).into_iter().map(|(path, _)| path);
+            let rest = without_secrets(old, at, &Vec::from_iter(secrets));
+            self.has_secrets && members(at, new).is_none() && are_equivalent(now, Some(&rest))
+        };
+        match members(at, old.xor(new).or(old.filter(is_rest_back))) {
             Some(changed) if members(at, now).is_some() || now.is_none() && !changed.is_empty() => {
                 let mut names = changed.keys();
                 names.try_for_each(|name| {
