@@ -280,6 +280,10 @@ impl Run {
 
     /// Puts a value into the configuration.
     pub fn set_config(&self, path: &ConfigPath, value: Value) -> Result<(), JobError> {
+        // No old tree with that key could be rebuilt, so every undo and diff would fail.
+        if path.segments().any(|name| name == config::tree::SEALED) {
+            return Err(config::tree::TreeError::Reserved(path.clone()).into());
+        }
         Ok(self.shared.draft.lock().set(path, value)?)
     }
 
