@@ -7,6 +7,9 @@ use std::collections::BTreeMap;
 use tiebeam_core::ConfigPath;
 use tiebeam_core::config::validation::is_secret;
 
+/// The keywords by which a schema may check a key without naming it.
+const INDIRECT_RULES: [&str; 6] = ["patternProperties", "$ref", "allOf", "anyOf", "oneOf", "if"];
+
 /// Returns the schemas to store. Every schema above a secret gets its mark, because one without it
 /// would check the secret's hash. A secret that has no schema gets one at `fallback`.
 ///
@@ -52,6 +55,9 @@ fn has_other_rule(schema: &Value, mut names: impl Iterator<Item = impl AsRef<str
         return false;
     }
     let Some(name) = names.next() else { return *schema != true && *schema != json!({}) };
+    if INDIRECT_RULES.iter().any(|keyword| schema.get(keyword).is_some()) {
+        return true;
+    }
     let below = schema["properties"].get(name.as_ref()).or(schema.get("additionalProperties"));
     below.is_some_and(|below| has_other_rule(below, names))
 }
