@@ -47,7 +47,7 @@ impl KeptSecrets {
         now.is_before_expiry(kept.expires_us, kept.until).then_some(&kept.secrets)
     }
 
-    fn evict(&mut self, clock_us: u64) {
+    pub(crate) fn evict(&mut self, clock_us: u64) {
         while let Some((revision, oldest)) = self.by_revision.get_min().cloned() {
             if self.bytes <= BYTES_MAX && clock_us < oldest.expires_us {
                 return;

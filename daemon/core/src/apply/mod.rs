@@ -128,6 +128,7 @@ impl State {
     ) -> ApplyContext {
         self.advance_applied_index(index, term);
         self.clock_us = self.clock_us.saturating_add(header.elapsed_us);
+        self.kept_secrets.evict(self.clock_us);
         self.wall = header.wall;
         let is_noted = self.is_audit_trail_enabled();
         ApplyContext {
