@@ -17,6 +17,16 @@ pub enum ExportFormat {
     Env,
 }
 
+fn needs_double_quotes(text: &str) -> bool {
+    text.contains(['\'', '\\', '\n', '\r'])
+}
+
+/// Whether a shell or Compose would change this value of a `.env` file.
+/// No escape suits all readers.
+pub fn is_expanded(value: &Value) -> bool {
+    value.as_str().is_some_and(|text| needs_double_quotes(text) && text.contains(['$', '`']))
+}
+
 /// Single quotes are preferred, because shells and Compose expand nothing inside them.
 fn env_line(key: &str, value: &Value) -> String {
     let Some(text) = value.as_str() else { return format!("{key}\n") };
@@ -25,7 +35,7 @@ fn env_line(key: &str, value: &Value) -> String {
     if text.chars().all(is_plain) && !text.ends_with(':') {
         return format!("{key}={text}\n");
     }
-    if !text.contains(['\'', '\\', '\n', '\r']) {
+    if !needs_double_quotes(text) {
         return format!("{key}='{text}'\n");
     }
     let text = text.replace('\\', "\\\\").replace('"', "\\\"");

@@ -83,6 +83,15 @@ impl Command {
         if !secrets.is_empty() {
             warnings.push(format!("these secrets are left out: {}", secrets.join(", ")));
         }
+        let expanded = values.iter().filter(|(_, value)| export::is_expanded(value));
+        let expanded = Vec::from_iter(expanded.map(|(key, _)| key.as_str()));
+        if self.format == Some(ExportFormat::Env) && !expanded.is_empty() {
+            warnings.push(format!(
+                "a shell or Compose would expand `$` or a backtick in {}; `tiebeam config env` \
+                 passes values unchanged",
+                expanded.join(", ")
+            ));
+        }
         if self.reveal {
             warnings.push(
                 "secrets are printed in clear. Mark their paths before you import this file, or \
