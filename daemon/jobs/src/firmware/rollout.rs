@@ -24,6 +24,7 @@ use tiebeam_core::job::declaration::Params;
 use tiebeam_devices::config::Device;
 use tiebeam_devices::hold::Hold;
 use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_devices::slurm_node_state::has_returned;
 use tiebeam_proto::Outcome;
 
 const CHILD_JOB: &str = "firmware_full_update";
@@ -43,6 +44,8 @@ struct MachineFirmwareUpdateResult {
     targets: Value,
     /// The reason why the machine is still out of service.
     held: Option<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_resumed: bool,
 }
 
 impl MachineFirmwareUpdateResult {
@@ -53,10 +56,6 @@ impl MachineFirmwareUpdateResult {
 
 fn kept_drained(reason: &str) -> String {
     format!("Slurm keeps it drained: {reason}")
-}
-
-fn drained_key(device: &str) -> String {
-    format!("drained {device}")
 }
 
 fn is_failure(outcome: Outcome) -> bool {
@@ -209,15 +208,22 @@ impl Rollout for FirmwareRollout<'_> {
             self.run.environment().record_value(&Mark::Failed.key(name), Value::Null).await?;
         }
         let end = match child {
-            Ok(record) => MachineFirmwareUpdateResult {
-                outcome: record.outcome,
-                why: record.result.result_desc.clone(),
-                targets: json!(record.result.result_output),
-                held: match self.wait_until_back_in_service(name, &record.job).await? {
-                    None if !was_drained => self.external_drain_reason(name).await,
-                    held => held,
-                },
-            },
+            Ok(record) => {
+                let held = self.wait_until_back_in_service(name, &record.job).await?;
+                let status = match held {
+                    None if !was_drained => self.status_after_return(name).await,
+                    _ => None,
+                };
+                MachineFirmwareUpdateResult {
+                    outcome: record.outcome,
+                    why: record.result.result_desc.clone(),
+                    targets: json!(record.result.result_output),
+                    is_resumed: record.outcome == Some(Outcome::Ok)
+                        && status.as_ref().is_some_and(|it| has_returned(&it.state)),
+                    held: held
+                        .or(status.and_then(|it| it.foreign_reason).map(|it| kept_drained(&it))),
+                }
+            }
             Err(error) => MachineFirmwareUpdateResult {
                 outcome: Some(error.outcome()),
                 why: Some(error.to_string()),
@@ -232,10 +238,8 @@ impl Rollout for FirmwareRollout<'_> {
         end.has_failed()
     }
 
-    fn is_resumed(&self, name: &str, end: &Self::End) -> bool {
-        end.outcome == Some(Outcome::Ok)
-            && end.held.is_none()
-            && self.run.environment().recorded_value(&drained_key(name)) == Some(false.into())
+    fn is_resumed(end: &Self::End) -> bool {
+        end.is_resumed
     }
 
     fn reject(end: &mut Self::End, reason: &str) {
@@ -331,11 +335,10 @@ impl FirmwareRollout<'_> {
         ))
     }
 
-    /// Slurm's reason for draining a machine, unless a job of this cluster drained it.
-    async fn external_drain_reason(&self, name: &str) -> Option<String> {
+    async fn status_after_return(&self, name: &str) -> Option<slurm_drain::DeviceSlurmStatus> {
         let status = self.query_slurm_node(name).await?;
         slurm_resume::warn_if_unseen(&self.machine(name)?, &status);
-        status.foreign_reason.as_deref().map(kept_drained)
+        Some(status)
     }
 
     /// Whether someone other than this cluster's jobs may have drained the machine in Slurm before
@@ -350,7 +353,7 @@ impl FirmwareRollout<'_> {
                 .await
                 .is_none_or(|slurm_node| slurm_node.foreign_reason.is_some()))
         };
-        self.run.memoize_across_reruns(&drained_key(name), query).await
+        self.run.memoize_across_reruns(&format!("drained {name}"), query).await
     }
 
     async fn wait_until_back_in_service(

@@ -50,7 +50,7 @@ pub trait Rollout: Sync {
     fn has_failed(end: &Self::End) -> bool;
 
     /// Whether the child has left the device in service in Slurm.
-    fn is_resumed(&self, device: &str, end: &Self::End) -> bool;
+    fn is_resumed(end: &Self::End) -> bool;
 
     /// Turns the result of a resumed device into a failure with Slurm's reason.
     fn reject(end: &mut Self::End, reason: &str);
@@ -101,14 +101,12 @@ impl<'a, R: Rollout> Window<'a, R> {
         }
         loop {
             let may_start = live.len() < at_once
-                && self.ends.values().filter(|end| R::has_failed(end)).count() < self.failures_max
+                && self.count_failures(&mut begun) < self.failures_max
                 && new.iter().any(|name| self.may_start(name, devices));
             if may_start || live.is_empty() && !devices.is_empty() {
                 Box::pin(self.check_resumed(&mut live)).await?;
             }
-            begun.retain(|name| !self.ends.contains_key(*name));
-            let failures = self.ends.values().filter(|end| R::has_failed(end)).count()
-                + begun.iter().filter(|name| has(Mark::Failed, name)).count();
+            let failures = self.count_failures(&mut begun);
             while live.len() < at_once
                 && failures < self.failures_max
                 && run.stop_reason().is_none()
@@ -133,6 +131,15 @@ impl<'a, R: Rollout> Window<'a, R> {
             let Some(end) = end else { return Ok(()) };
             self.add_end(end?);
         }
+    }
+
+    /// Also takes the devices that have ended out of `begun`.
+    fn count_failures(&self, begun: &mut Vec<&String>) -> usize {
+        begun.retain(|name| !self.ends.contains_key(*name));
+        let recorded =
+            |name: &&String| self.run.environment().recorded_value(&Mark::Failed.key(name));
+        self.ends.values().filter(|end| R::has_failed(end)).count()
+            + begun.iter().filter_map(recorded).count()
     }
 
     fn may_start(&self, device: &str, group: &[String]) -> bool {
@@ -174,7 +181,7 @@ impl<'a, R: Rollout> Window<'a, R> {
             environment.recorded_value(&Mark::Rejected.key(&device))
         {
             R::reject(&mut end, &reason);
-        } else if is_watched && self.rollout.is_resumed(&device, &end) {
+        } else if is_watched && R::is_resumed(&end) {
             let registry =
                 DeviceRegistry::from_config_for_device(&self.run.state().config, &device);
             self.resumed.extend(registry.resolve_device(&device));
@@ -188,7 +195,7 @@ async fn record_rejections(
     run: &Run,
     devices: &[Device],
 ) -> Result<BTreeMap<String, String>, JobError> {
-    let reasons = slurm_survey::lasting_reasons(run, devices).await;
+    let reasons = slurm_survey::foreign_reasons(run, devices).await;
     for (name, reason) in &reasons {
         run.environment().record_value(&Mark::Rejected.key(name), reason.as_str().into()).await?;
     }

@@ -226,14 +226,14 @@ impl Rollout for MultiDeviceActionRunner<'_> {
         matches!(end.outcome, Outcome::Failed | Outcome::Indeterminate)
     }
 
-    fn is_resumed(&self, _: &str, end: &Self::End) -> bool {
+    fn is_resumed(end: &Self::End) -> bool {
         end.is_resumed
     }
 
     fn reject(end: &mut Self::End, reason: &str) {
         end.outcome = Outcome::Failed;
         end.output["result"] = Outcome::Failed.name().into();
-        let why = format!("it was resumed, but Slurm has drained it since ({reason})");
+        let why = format!("it was resumed, but Slurm has taken it out since ({reason})");
         end.output["error"] = json!(check::sanitize_line(&why));
     }
 

@@ -9,7 +9,6 @@ use crate::devices::probe_requests::{
 use crate::devices::shared_params;
 use crate::{JobError, Run};
 use std::collections::BTreeMap;
-use tiebeam_core::job::declaration::Params;
 use tiebeam_devices::check::Failure;
 use tiebeam_devices::check::kind::CheckKind;
 use tiebeam_devices::config::Device;
@@ -17,8 +16,7 @@ use tiebeam_devices::hostlist::compress_names;
 use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollRequest};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::slurm_node_state::{
-    indicates_running_jobs, is_in_service, is_not_responding, is_out_of_service,
-    is_restart_drain_reason, parse_drain_job_id,
+    indicates_running_jobs, is_in_service, is_not_responding, is_out_of_service, parse_drain_job_id,
 };
 
 /// The most reasons that a plan's warning lists.
@@ -65,6 +63,10 @@ fn reason(report: &DeviceCheckReport) -> Option<&str> {
     report.value_of_check(&CheckKind::Reason).as_str().filter(|_| !is_in_service(state(report)))
 }
 
+fn foreign_reason(report: &DeviceCheckReport) -> Option<&str> {
+    reason(report).filter(|it| parse_drain_job_id(it).is_none())
+}
+
 /// The order of a rollout's machines.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Turn {
@@ -108,12 +110,10 @@ pub(super) async fn out_of_service(run: &Run, devices: &[Device]) -> BTreeMap<St
     find(run, devices, DevicePollRequest::default(), describe).await
 }
 
-/// The reason of each machine that a person or a health check keeps out of service.
-pub(super) async fn lasting_reasons(run: &Run, devices: &[Device]) -> BTreeMap<String, String> {
-    let lasting = |report: &DeviceCheckReport| {
-        reason(report).filter(|it| !is_restart_drain_reason(it)).map(str::to_owned)
-    };
-    find(run, devices, DevicePollRequest::default(), lasting).await
+/// The reason of each machine that a person, a health check or Slurm itself has taken out.
+pub(super) async fn foreign_reasons(run: &Run, devices: &[Device]) -> BTreeMap<String, String> {
+    let read = |report: &DeviceCheckReport| foreign_reason(report).map(str::to_owned);
+    find(run, devices, DevicePollRequest::default(), read).await
 }
 
 pub(crate) async fn warn_if_out_of_service(run: &Run, devices: &[Device]) {
@@ -146,12 +146,21 @@ pub(crate) async fn select_devices(
     if !shared_params::names_sinfo(run.params()) {
         return Ok(shared_params::selected_devices(registry, run.params())?);
     }
-    let all = shared_params::selected_devices(registry, &Params::new())?;
-    let reports = ask(run, &all, DevicePollRequest::default()).await;
-    let drained = shared_params::sinfo_group(&reports).map_err(|failure| {
+    let possible = shared_params::possible_devices(registry, run.params())?;
+    let reports = ask(run, &possible, DevicePollRequest::default()).await;
+    let mut group = shared_params::sinfo_group(&reports).map_err(|failure| {
         JobError::Declined(format!("`group:sinfo` needs an answer from Slurm: {}", failure.why))
     })?;
-    let names = shared_params::select_with_sinfo(registry, run.params(), drained)?;
+    let select = |group: Vec<&str>| shared_params::select_with_sinfo(registry, run.params(), group);
+    let mut names = select(group.clone())?;
+    // A repeated rollout must not skip the machines on which it has failed, or one in service.
+    group.retain(|name| reports[*name].as_ref().is_ok_and(|it| foreign_reason(it).is_some()));
+    names.extend(select(group)?);
+    let left_out = &select(Vec::new())? - &names;
+    if !left_out.is_empty() {
+        let left_out = compress_names(left_out.iter().map(String::as_str));
+        run.warn(format!("{left_out:.300}: left out by `!group:sinfo`"));
+    }
     if names.is_empty() {
         run.warn("no device is selected");
     }
