@@ -172,10 +172,16 @@ pub(super) async fn note_if_left_out(
     {
         return Ok(());
     }
+    // A job that is stopping cannot ask any more.
     let first = machine.run.environment().recorded_value(FIRST_STATUS_KEY);
-    let mut status = first.and_then(|it| DeviceSlurmStatus::deserialize(it).ok());
-    if status.is_none() && !machine.device.entry.also.is_empty() {
-        status = query_slurm_status(machine, CACHE_AGE_S).await.ok();
+    let now = query_slurm_status(machine, CACHE_AGE_S).await.ok();
+    let status = now.or(first.and_then(|it| DeviceSlurmStatus::deserialize(it).ok()));
+    // The printed command must not lift the drain of a person or of a health check.
+    if let Some(status) = status.as_ref().filter(|it| lasting_reason(it).is_some()) {
+        if has_ended_well {
+            machine.warn(describe(status));
+        }
+        return Ok(());
     }
     let node = status.map_or_else(|| machine.name().to_owned(), |it| it.node);
     let state = machine.run.environment().latest_state();
