@@ -91,7 +91,11 @@ pub(super) async fn cover_late_shutdown(
     machine: &DeviceActionContext<'_>,
     error: &JobError,
 ) -> Result<(), JobError> {
-    machine.warn("it was asked to shut down; if it does that later, it stays off");
+    machine.warn(format!(
+        "it was asked to shut down; if it does that later, it stays off until `tiebeam device \
+         power {} --to on`",
+        machine.name()
+    ));
     machine.give_up(error).await?;
     let down_s = machine.device.entry.shutdown_timeout_s();
     let repeats = down_s.div_ceil(LATE_ON_EVERY_S);
