@@ -51,7 +51,7 @@ pub(crate) struct Route {
 }
 
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-#[error("the node refuses the client certificate ({0:?}), so nothing ran")]
+#[error("the node refuses the client certificate ({0:?}), so this request did not run")]
 pub(crate) struct ClientCertificateRefused(AlertDescription);
 
 impl ClientCertificateRefused {

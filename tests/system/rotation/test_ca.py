@@ -145,7 +145,7 @@ def test_a_client_certificate_of_the_old_ca_is_named(make_cluster, tmp_path, lan
     # The node's alert and the request cross each other, and a long request is still being sent.
     for value in ["short", "long" * 50_000] * 10:
         said = refusal(value)
-        assert "client certificate" in said and "nothing ran" in said and "lost" not in said, said
+        assert "client certificate" in said and "did not run" in said and "lost" not in said, said
     assert not cluster.exec("config_get", path="app/a").ok
 
 

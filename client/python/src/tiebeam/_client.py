@@ -439,8 +439,8 @@ def _send_failure(error: httpx.TransportError | ssl.SSLError) -> SendFailure:
         # In TLS 1.3, a node refuses a client certificate only after the request was written.
         alert = getattr(cause, "reason", None) if isinstance(cause, ssl.SSLError) else None
         if alert and alert.partition("_ALERT_")[2] in _CERTIFICATE_ALERTS:
-            refusal = f"the node refuses the client certificate ({alert}), so nothing ran"
-            return SendFailure(refusal, sent=False, certificate=True)
+            why = f"the node refuses the client certificate ({alert}), so this request did not run"
+            return SendFailure(why, sent=False, certificate=True)
         cause = cause.__cause__ or cause.__context__
     reason = f"{type(error).__name__}: {error}" if str(error) else type(error).__name__
     sent = not isinstance(error, _UNSENT_ERRORS)
