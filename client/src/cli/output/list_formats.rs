@@ -12,7 +12,7 @@ const LEADING: [&str; 10] =
 /// column.
 const RECORD_LEADING: [&str; 6] = ["path", "device", "job", "name", "time", "revision"];
 /// Columns that released versions lack. They come last, so that the others keep their places.
-const TRAILING: [&str; 1] = ["may_still_run"];
+const TRAILING: [&str; 3] = ["may_still_run", "resumed", "unresumed_node"];
 const PERMIT_TRAILING: [&str; 1] = ["free"];
 /// The same for the rows of child jobs. The result of one device has always had the last two.
 const CHILD_TRAILING: [&str; 3] = ["may_still_run", "attempts", "output"];
