@@ -232,6 +232,7 @@ def test_a_job_that_fails_warns_of_a_late_shutdown(site, cluster):
     bmc.host.ignores = {"GracefulShutdown", "ForceRestart", "ForceOff"}
     result = reboot(cluster, bmc)
     assert result.name == "FAILED" and "stays off" in str(result.warnings), result
+    assert f"`tiebeam device power {bmc.name} --to on`" in str(result.warnings)
     assert bmc.host.resets[:5] == ["GracefulShutdown", "ForceRestart", "ForceOff", "On", "On"]
 
 

@@ -144,6 +144,16 @@ def test_each_value_that_env_cannot_hold_is_named(cluster):
     assert all(f"{path}/{name}" in ended.stderr for name in unfit) and "fine" not in ended.stderr
 
 
+def test_a_value_that_a_shell_would_expand_is_named(cluster):
+    path = new_path()
+    cluster.client.config_set(path, {"QUOTED": "$HOME"})
+    assert not export(cluster, path, "--format", "env").stderr
+    cluster.client.config_set(f"{path}/EXPANDED", "it's $HOME")
+    said = export(cluster, path, "--format", "env").stderr
+    assert "warning" in said and "EXPANDED" in said and "QUOTED" not in said, said
+    assert not export(cluster, path, "--format", "json").stderr
+
+
 def test_only_a_map_can_be_exported(cluster):
     vault = Vault(cluster)
     for path in (f"{vault.path}/host", vault.secret, f"{vault.path}/absent"):

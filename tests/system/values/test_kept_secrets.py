@@ -95,6 +95,14 @@ def test_a_plain_undo_prints_the_command_that_completes_it(cluster, shell, vault
     assert revealed(cluster, vault.path) == vault.first
 
 
+def test_a_plain_undo_can_be_completed_if_a_text_has_replaced_the_map(cluster, shell, vault):
+    cluster.client.config_set(vault.path, "off")
+    said = shell("config undo last --yes")
+    assert revealed(cluster, vault.path) == {"host": "db1"}
+    shell(printed_command(said), typed="y\n")
+    assert revealed(cluster, vault.path) == vault.first
+
+
 def test_a_change_that_names_its_secret_or_keeps_it_does_not_warn(cluster, shell, vault, tmp_path):
     file = tmp_path / "same.json"
     for values in (vault.first, vault.first | {"host": "db2"}):
@@ -169,6 +177,18 @@ def test_a_permit_needs_config_set_where_the_secret_was(cluster, admin):
             cluster.output("permit_issue", permit, to=team.name)
         undo(cluster, change, by=client).check()
     assert revealed(cluster, vault.path) == vault.first
+
+
+def test_a_copy_of_a_hash_does_not_become_the_secret(cluster):
+    verbs = ["get", "set", "delete", "log", "undo"]
+    team = Service(cluster, may=[f"config_{verb}" for verb in verbs])
+    vault, public = Vault(cluster, f"{team.path}/db"), f"{team.path}/pub"
+    cluster.output("permit_issue", to=team.name, may=["config_get"], paths=[public], reveal=True)
+    with team.client() as client:
+        client.config_set(public, {"stays": 1, "x": client.config_get(vault.secret)})
+        change = client.config_change(delete=[f"{public}/x", vault.secret])
+        undo(cluster, change, by=client)
+        assert vault.first["pw"] not in str(client.config_get(public, reveal=True))
 
 
 def test_only_an_approval_frees_it_from_the_rule(cluster, admin, vault):

@@ -84,6 +84,34 @@ def test_a_secret_moves_and_goes_back_without_a_flag(cluster, shell, vault, targ
     assert not files_with(cluster.nodes[0], vault.first["pw"])
 
 
+@pytest.mark.parametrize("new_key_before", [None, "undo", "redo"])
+def test_a_move_can_be_undone_and_redone_without_a_flag(make_cluster, new_key_before):
+    cluster = make_cluster()
+    vault, target = Vault(cluster), new_path()
+    mark(cluster, f"{target}/pw")
+    change = move(cluster.client, vault.path, target)
+    for step, path, other in [("undo", vault.path, target), ("redo", target, vault.path)]:
+        if step == new_key_before:
+            # This drops the kept secrets.
+            cluster.output("cluster_key_rotate")
+        change = cluster.exec("config_undo", revision=change.revision).check()
+        assert_only_at(cluster, vault, path, other)
+        assert "--secrets" not in str(change.warnings)
+
+
+def test_an_undo_to_an_unmarked_path_prints_the_command_that_marks_it(
+    cluster, admin, shell, vault, target
+):
+    moved = move(admin, vault.path, target)
+    cluster.output("config_schema_set", path=vault.path, schema=None)
+    said = shell(f"config undo {moved.revision} --yes")
+    assert "warning" in said and "in clear" in said, said
+    shell(printed_command(said))
+    assert_only_at(cluster, vault, vault.path, target)
+    admin.config_set(vault.secret, "second")
+    assert list(admin.config_get(vault.secret)) == ["secret"]
+
+
 def test_a_preview_moves_nothing_and_its_plan_applies(cluster, shell, vault, target):
     line = f"config move {vault.path} {target}"
     shell(line, status=1, typed="n\n")
@@ -130,6 +158,25 @@ def test_bad_input_is_named(cluster, admin, vault, target):
     ]:
         kinds = kind if to.count("/") < 30 else (kind, *invalid)
         assert word in refusal(cluster, kinds, source, to), (source, to)
+
+
+@pytest.mark.parametrize("below", ["$sealed", "$sealed/deeper"])
+def test_no_job_writes_a_path_with_the_reserved_name(cluster, admin, shell, below):
+    root = new_path()
+    source, reserved = f"{root}/a", f"{root}/b/{below}"
+    admin.config_set(source, 1)
+    before = admin.config_set(source, 2).revision
+    for job, params in [
+        ("config_set", {"path": reserved, "value": 1}),
+        ("config_merge", {"path": reserved, "value": {"a": 1}}),
+        ("config_change", {"set": {reserved: 1}}),
+        ("config_move", {"from": source, "to": reserved}),
+    ]:
+        with pytest.raises(tiebeam.JobFailed, match="reserved"):
+            admin.exec(job, params)
+    assert revision(cluster) == before
+    shell("config undo last --yes")
+    assert admin.config_get(root) == {"a": 1}
 
 
 @pytest.mark.parametrize("lacking", RIGHTS)

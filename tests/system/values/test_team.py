@@ -118,8 +118,9 @@ def test_a_holder_sees_and_changes_no_schema_above_their_paths(cluster, team):
     assert revealed(cluster, secret) == password
 
 
-def test_a_rule_above_for_that_key_needs_an_administrator(cluster, team):
-    schema = {"properties": {"web": {"properties": {"pw": {"pattern": FOREIGN}}}}}
+@pytest.mark.parametrize("keyword", ["properties", "patternProperties"])
+def test_a_rule_above_for_that_key_needs_an_administrator(cluster, team, keyword):
+    schema = {"properties": {"web": {keyword: {"pw": {"pattern": FOREIGN}}}}}
     cluster.output("config_schema_set", path=team.parent, schema=schema)
     with team.client() as client, pytest.raises(tiebeam.Declined, match="administrator") as caught:
         client.exec("config_schema_set", {"path": team.path, "secrets": [f"{team.path}/pw"]})

@@ -23,6 +23,8 @@ POWER_SAVING = "SuspendProgram=/bin/true\nResumeProgram=/bin/true\nSuspendTimeou
 MANUAL = Path(__file__).parents[4] / "daemon/docs/acts.md"
 NHC_REASON = "NHC: no InfiniBand"
 LEAK = "leak, do not power on"
+# The reason with which Slurm sets a machine down after `SlurmdTimeout`.
+SILENT = "Not responding"
 
 
 @pytest.fixture(scope="module")
@@ -241,6 +243,32 @@ def test_a_persons_drain_fails_a_machine_only_after_its_resume(fleet, cluster, c
 
 
 @pytest.mark.long
+@both_rollouts
+def test_a_machine_that_dies_after_its_resume_fails_a_rollout(fleet, cluster, compute, rollout):
+    slurm, dead, good = compute(2)
+    booting, job = good.gate("post"), rollout(fleet)
+    booting.wait()
+    slurm.kill(dead.name)
+    slurm.down(dead.name, SILENT)
+    booting.open()
+    failed = failures(cluster.result(job))
+    assert list(failed) == [dead.name] and SILENT in failed[dead.name], failed
+
+
+@pytest.mark.long
+def test_a_machine_that_stays_off_need_not_respond_after_its_update(fleet, cluster, compute):
+    slurm, off, good = compute(2)
+    off.host.lose_power()
+    slurm.kill(off.name)
+    booting, job = good.gate("post"), update(fleet)
+    booting.wait()
+    assert (off.versions, off.host.power) == ({"BIOS": "2.0"}, "Off")
+    slurm.down(off.name, SILENT)
+    booting.open()
+    assert not cluster.result(job).check().output.get("held")
+
+
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("rollout", "waiter"), [(roll, "device_reboot"), (update, "device_return")]
 )
@@ -393,6 +421,16 @@ def test_group_sinfo_selects_or_spares_the_machines_with_a_reason(fleet, cluster
 
 
 @pytest.mark.long
+def test_group_sinfo_names_what_it_spares_and_keeps_an_earlier_jobs_drain(fleet, cluster, compute):
+    slurm, wet, earlier = compute(2)
+    slurm.down(wet.name, LEAK)
+    slurm.drain(earlier.name, "tiebeam job 1.5")
+    result = cluster.exec("device_reboot", ROLLING, devices=f"{fleet.devices},!group:sinfo").check()
+    assert list(result.warnings) == [f"{wet.name}: left out by `!group:sinfo`"]
+    assert (wet.host.resets, earlier.host.boots, slurm.word(earlier.name)) == ([], 1, "idle")
+
+
+@pytest.mark.long
 def test_only_group_sinfo_needs_an_answer_from_slurm(fleet, cluster, compute):
     slurm, bmc = compute(1)
     slurm.kill("slurmctld")
@@ -447,6 +485,25 @@ def test_a_plain_reboot_says_how_the_machine_returns(fleet, cluster, compute):
     return_as_told(slurm, result, bmc)
     unscheduled = fleet.machine(["BIOS"], ssh=True)
     assert not cluster.exec("device_reboot", devices=unscheduled.name).check().warnings
+
+
+@pytest.mark.long
+def test_a_plain_reboot_prints_no_command_that_lifts_a_persons_drain(fleet, cluster, compute):
+    slurm, known, healthy = compute(2)
+    slurm.drain(known.name, "bad DIMM")
+    alone = str(cluster.exec("device_reboot", devices=known.name).check().warnings)
+    assert "bad DIMM" in alone and "scontrol" not in alone, alone
+    warnings = cluster.exec("device_reboot", devices=fleet.devices).check().warnings
+    (command,) = [line for line in warnings if "scontrol" in line]
+    assert f"nodename='{healthy.name}' " in command and "bad DIMM" in str(warnings), warnings
+
+
+@pytest.mark.parametrize("flags", [[], pytest.param(["--resume"], marks=pytest.mark.long)])
+def test_a_reboots_released_columns_keep_their_places(cluster, compute, flags):
+    _, bmc = compute(1)
+    printed = cluster.cli("device", "reboot", bmc.name, *flags, "-o", "csv").stdout
+    released = ["name", "result", "by", "down_after_s", "up_after_s"]
+    assert printed.splitlines()[0].split(",")[:-1] == released, printed
 
 
 @pytest.mark.long
