@@ -173,7 +173,7 @@ async fn config_rollback(run: Run) -> Result<Value, JobError> {
             continue;
         }
         let value = old.redacted_value(&at);
-        let sealed = restored_secrets::by_old_paths(&run, &at, &old);
+        let sealed = restored_secrets::for_rollback(&run, &at, &old);
         let filled = value.as_ref().map(|old| restored_secrets::fill_in(&at, old, &sealed));
         rollback_writes::restore_config_path(&run, &at, filled.as_ref(), &mut skipped)?;
         if run.state().has_number_types_at(revision)

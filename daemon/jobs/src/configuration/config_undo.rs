@@ -98,7 +98,7 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
     let state = run.state();
     let kept = state.kept_secrets.of_revision(revision, run.caller_and_time().now);
     let kept = kept.cloned().unwrap_or_default();
-    let mut sealed = restored_secrets::surviving(&run, (revision, &record), &paths, &kept);
+    let mut sealed = restored_secrets::for_undo(&run, (revision, &record), &paths, &kept);
     let has_kept = kept.iter().any(|(path, secret)| sealed.get(path) != Some(secret));
     if args.secrets {
         sealed.extend(kept);

@@ -2,7 +2,6 @@
 
 use crate::framework::error::list_some;
 use crate::shared::app_config_writes::secret_paths;
-use crate::shared::change_paths::{MOVE, MoveArgs};
 use crate::shared::config_path_permits::permitted_paths;
 use crate::shared::secret_warnings::marking_advice;
 use crate::{JobError, Run};
@@ -19,51 +18,51 @@ fn present_at(run: &Run, at: &ConfigPath) -> SealedByPath {
     value.map(|it| sealed_secrets(&state.config, at.clone(), &it)).unwrap_or_default()
 }
 
-/// The secrets at or below `at`, by the paths that they had in `old`. One that was moved since is
-/// known by its hash, unless `old` also has a copy of that hash.
-pub(super) fn by_old_paths(run: &Run, at: &ConfigPath, old: &ConfigTree) -> SealedByPath {
-    let mut present = present_at(run, at);
-    if present.is_empty() {
-        return present;
-    }
-    let app = ConfigPath::root().child("app");
-    let values = old.redacted_value(&app).unwrap_or_default();
+/// Gives each secret the old path that had its hash. A hash with several paths has been copied.
+fn at_old_paths(secrets: &SealedByPath, old: Vec<(ConfigPath, &str)>) -> SealedByPath {
     let mut places = BTreeMap::<&str, Vec<ConfigPath>>::new();
-    for (path, digest) in hidden_secrets(app, &values) {
-        places.entry(digest).or_default().push(path);
-    }
-    for secret in present.clone().into_values() {
-        let places = sealed_secret_digest(&secret).and_then(|digest| places.get(digest));
-        if let Some([only]) = places.map(Vec::as_slice) {
-            present.insert(only.as_str().to_owned(), secret);
-        }
+    old.into_iter().for_each(|(path, digest)| places.entry(digest).or_default().push(path));
+    let moved = |secret: &Value| match places.get(sealed_secret_digest(secret)?)?.as_slice() {
+        [only] => Some((only.as_str().to_owned(), secret.clone())),
+        _ => None,
+    };
+    secrets.values().filter_map(moved).collect()
+}
+
+/// The secrets at or below `at` that a rollback to `old` can put back, by their paths in `old`.
+pub(super) fn for_rollback(run: &Run, at: &ConfigPath, old: &ConfigTree) -> SealedByPath {
+    let mut present = present_at(run, at);
+    if !present.is_empty() {
+        let app = ConfigPath::root().child("app");
+        let values = old.redacted_value(&app).unwrap_or_default();
+        present.extend(at_old_paths(&present, hidden_secrets(app, &values)));
     }
     present
 }
 
 /// The secrets that an undo can put back although it does not ask for the kept ones, by their old
 /// paths: those that the revision has left in place, or has only moved among `paths`.
-pub(super) fn surviving(
+pub(super) fn for_undo(
     run: &Run,
     (revision, record): (u64, &JobRecord),
     paths: &[ConfigPath],
     kept: &SealedByPath,
 ) -> SealedByPath {
-    let state = run.state();
     let mut present: SealedByPath = paths.iter().flat_map(|at| present_at(run, at)).collect();
     let texts = BTreeSet::from_iter(present.values().filter_map(sealed_ciphertext));
     let mut moved = kept.clone();
     moved.retain(|_, secret| sealed_ciphertext(secret).is_some_and(|it| texts.contains(it)));
-    // A move says where its secrets came from, also when they are no longer kept.
-    if *record.name == *MOVE {
-        let MoveArgs { from, to } = MoveArgs::read(&record.parameters);
-        for (path, secret) in &present {
-            let at = ConfigPath::from_unchecked(path);
-            if to.covers(&at) && state.config.revision_at(&at) == Some(revision) {
-                let old = at.segments().skip(to.depth()).fold(from.clone(), |up, it| up.child(&it));
-                moved.insert(old.as_str().to_owned(), secret.clone());
-            }
-        }
+    // A secret that the revision has put somewhere came from another of its paths, unless it came
+    // from the kept ones. So a move can be undone also when nothing is kept any more.
+    if record.parameters.get("secrets") != Some(&Value::Bool(true)) {
+        let config = &run.state().config;
+        let mut placed = present.clone();
+        placed
+            .retain(|at, _| config.revision_at(&ConfigPath::from_unchecked(at)) == Some(revision));
+        let old = record.change.iter().filter_map(|change| {
+            Some(hidden_secrets(ConfigPath::from_unchecked(&change.path), change.old.as_ref()?))
+        });
+        moved.extend(at_old_paths(&placed, old.flatten().collect()));
     }
     present.extend(moved);
     present
