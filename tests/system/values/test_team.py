@@ -31,7 +31,7 @@ def team(cluster):
 
 def permit_of_the_manual():
     text = (CHECKOUT / "daemon/docs/access.md").read_text().replace("\\\n", "")
-    return re.search(r"^tiebeam (permit issue group:shop .*)", text, re.MULTILINE)[1]
+    return re.search(r"^\$ tiebeam (permit issue group:shop .*)", text, re.MULTILINE)[1]
 
 
 def assert_forbidden(client, job, **params):
