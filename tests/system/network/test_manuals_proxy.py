@@ -99,14 +99,17 @@ def test_only_the_paths_of_rpc_pass_over_it_and_soon_without_a_delay(cluster, tm
             body = request("job_exec", "config_set", {"params": create(new_path())})
             if target == "/rest":
                 body = {"method": "job_exec", "job": "config_set", "params": body["params"][1]}
-            began = time.monotonic()
-            answer = http.post(target, json=body)
-            assert answer.status_code == 200 and "Success" in answer.text, (target, answer.text)
-            return time.monotonic() - began
+            return http.post(target, json=body)
 
-        wait_for("a call that is not held", lambda: change("/") < MASTER_WAIT_S - 1)
+        def is_passed_over_at_once():
+            # Until the node notices the cut, it forwards a call, whose outcome is then unknown.
+            began = time.monotonic()
+            return "Success" in change("/").text and time.monotonic() - began < MASTER_WAIT_S - 1
+
+        wait_for("a call that is not held", is_passed_over_at_once)
         for target in RPC_PATHS:
-            change(target)
+            answer = change(target)
+            assert answer.status_code == 200 and "Success" in answer.text, (target, answer.text)
         assert http.get("/api/v1/values/app").status_code == 503
 
 
