@@ -586,7 +586,7 @@ def test_a_time_without_a_master_is_named_as_the_cause_of_missed_runs(make_clust
     others = [node for node in cluster.nodes if node is not master]
     for node in others:
         node.kill9()
-    wait_for("no master", lambda: master.status("/is_master") != 200)
+    master.wait_no_master()
     since = now()
     wait_for("the due times", lambda: now() > since + timedelta(seconds=10))
     for node in others:

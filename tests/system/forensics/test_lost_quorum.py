@@ -24,7 +24,7 @@ from forensics.commands import (
     verify,
 )
 from lab.answers import missing
-from lab.cluster import program, wait_for
+from lab.cluster import program
 from lab.records import wait_for_record
 from limits.load import now
 
@@ -43,7 +43,7 @@ def wreck(make_module_cluster):
     for node in cluster.nodes:
         if node is not survivor:
             node.kill9()
-    wait_for("no master", lambda: survivor.status("/is_master") not in (200, None))
+    survivor.wait_no_master()
     return SimpleNamespace(
         cluster=cluster, survivor=survivor, known=known, signed=signed, last=last
     )

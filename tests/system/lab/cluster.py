@@ -143,6 +143,13 @@ class Node:
 
         wait_for(f"{self.name} is ready", ready, limit)
 
+    def wait_no_master(self):
+        """Waits until this node knows no master, itself included.
+
+        `/is_master` fails sooner, while a master without a quorum still takes calls.
+        """
+        wait_for(f"{self.name} knows no master", lambda: self.status("/master") == 503)
+
     def status(self, path):
         """The status of a GET without a login, or None without an answer."""
         tls = ssl.create_default_context(cafile=self.data / "keys/ca.crt")

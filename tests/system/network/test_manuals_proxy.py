@@ -47,7 +47,7 @@ def lose(fault, cluster, node, others):
     else:
         cluster.network.isolate(node)
     cluster.master_among(others)
-    wait_for("it knows no master", lambda: node.status("/master") == 503)
+    node.wait_no_master()
 
 
 def create(path):

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import tiebeam
 
-from lab.cluster import PATIENCE, PORT, QUICK_ELECTIONS, need, program, wait_for
+from lab.cluster import PATIENCE, PORT, QUICK_ELECTIONS, need, program
 from network.clients import Clients, beside, new_path, outcomes
 
 NAME = "tiebeam.test"
@@ -51,7 +51,7 @@ def test_new_clients_try_the_next_address(cluster, tmp_path, fault):
     else:
         cluster.is_spoilt = True
         cluster.output("node_remove", nid=first.id)
-    wait_for(f"{first.name} knows no master", lambda: first.status("/master") == 503)
+    first.wait_no_master()
     programs = {
         "Python": [sys.executable, "-c", READ, path],
         "asyncio": [sys.executable, "-c", READ_ASYNC, path],

@@ -143,7 +143,7 @@ def test_a_node_can_refuse_private_downloads_without_a_master(make_cluster):
         add_bucket(cluster, bucket, public=bucket == "public")
         put(cluster, node, f"{bucket}/a", b"a")
     other.kill9()
-    wait_for("no master", lambda: node.status("/master") == 503)
+    node.wait_no_master()
 
     def status(bucket):
         return request(cluster, node, "GET", f"{bucket}/a").status_code
