@@ -111,13 +111,14 @@ def test_old_connections_end_unless_they_are_of_a_member_or_a_bystander(shop):
         leaving.kill9()
         stream = streams(shop, primary)[leaving.name]
         with log_in(shop, primary, password_on(shop, primary)) as session:
-            assert "follows when the node is back" in change()
+            assert f"{leaving.name} is offline: its instance follows" in change()
             wait_for("the session's end", lambda: not is_open(session))
         assert streams(shop, primary)[leaving.name] == stream
 
         cluster.output("node_remove", nid=leaving.id, force=True)
         warnings = change()
-        assert "was removed" in warnings and "follows" not in warnings
+        assert f"node {leaving.id} was removed" in warnings
+        assert f"{leaving.id} is offline" not in warnings
         wait_until_refused(shop, leaving)
         shop.insert(1, 1)
         assert list(streams(shop, primary)) == [standby.name]
