@@ -138,9 +138,12 @@ def shutting_down(site, down_s=60, **fields):
 def assert_finishes_late(cluster, bmc, stop_services):
     """Asserts that a system may go off after `down_s`, and is then switched on."""
     bmc.host.ignores = {"GracefulShutdown"}
-    job = cluster.start("device_reboot", devices=bmc.name)
-    wait_for("the request", lambda: bmc.host.resets)
+    # `down_s` begins with the BMC's answer, so the services stop before it.
+    asked, job = bmc.gate("restart"), cluster.start("device_reboot", devices=bmc.name)
+    asked.wait()
     stop_services()
+    asked.open()
+    wait_for("the request", lambda: bmc.host.resets)
 
     def is_awaited():
         assert bmc.host.resets == ["GracefulShutdown"]

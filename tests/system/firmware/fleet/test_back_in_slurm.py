@@ -137,7 +137,7 @@ def test_the_next_machine_waits_for_a_late_slurmd_over_the_masters_death(fleet, 
 @pytest.mark.long
 @pytest.mark.parametrize("registers", ["before the resume", "after it"])
 def test_a_machine_with_too_little_memory_stops_a_rollout(fleet, compute, registers):
-    slurm, bad, _ = compute(2, up_s=15)
+    slurm, bad, _ = compute(2, up_s=45)
     # With `config_overrides`, no node ever becomes `inval`.
     slurm.reconfigure("SlurmdParameters=config_overrides", "")
     booting, job = bad.gate("post"), roll(fleet)
@@ -289,7 +289,8 @@ def test_a_drain_at_the_boot_has_up_s_to_go_away(fleet, cluster, compute, rollou
 
 @pytest.mark.long
 def test_the_manuals_recipe_for_nhc_stops_at_the_first_bad_machine(fleet, compute, tmp_path):
-    slurm, good, bad, following = compute(3, groups=["compute"], up_s=3)
+    slurm, good, bad, following = compute(3, groups=["compute"])
+    fleet.cluster.output("device_set", devices=bad.name, up_s=3)
     nhc, broken = tmp_path / "nhc", tmp_path / "broken"
     # The port of the login tells the machines apart.
     is_broken = f'[ -e {broken} ] && [ "${{SSH_CONNECTION##* }}" = {bad.host.ssh["port"]} ]'
