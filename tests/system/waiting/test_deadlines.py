@@ -20,7 +20,8 @@ def cluster(tmp_path):
     clock, ahead_s = tmp_path / "clock", 0
     clock.write_text("+0\n")
     environment = {"LD_PRELOAD": library or lacking("libfaketime"), "NO_FAKE_STAT": 1}
-    environment |= {"FAKETIME_TIMESTAMP_FILE": clock, "FAKETIME_CACHE_DURATION": 1}
+    # A cache would delay a step of the clock into the next request, and expire that request.
+    environment |= {"FAKETIME_TIMESTAMP_FILE": clock, "FAKETIME_NO_CACHE": 1}
     cluster = Cluster(tmp_path, environment=environment)
     allow_templates(cluster.nodes[0])
     cluster.systemctl, cluster.gate = Systemctl(cluster.nodes[0]), Gate(tmp_path)
@@ -50,7 +51,12 @@ def wait_until_running(cluster, job):
 def test_a_command_gets_its_four_hours_unless_a_deadline_is_given(cluster):
     fields = {"cron": "* * * * * *", "job": "command_run", "params": cluster.dump}
     cluster.output("schedule_add", fields, name="dump")
-    scheduled = wait_for("a run", lambda: list(cluster.client.history(name="command_run")))
+
+    def live_runs():
+        """Leaves out the runs that were declined while the first one held the gate."""
+        return [it for it in cluster.client.history(name="command_run") if not it.get("outcome")]
+
+    scheduled = wait_for("a run", live_runs)
     cluster.output("schedule_pause", name="dump")
     jobs = [scheduled[-1]["job"], cluster.start("command_run", cluster.dump)]
     for job in jobs:
