@@ -9,7 +9,7 @@ import httpx
 import pytest
 
 from lab.buckets import ADMIN, add_bucket
-from lab.cluster import PATIENCE, QUICK_ELECTIONS, own_address, wait_for
+from lab.cluster import PATIENCE, own_address, wait_for
 from lab.devices import new_name
 from lab.nginx import manuals_proxy, proxied
 from network.calls import admin_token_file
@@ -23,7 +23,7 @@ MASTER_WAIT_S = 6
 
 @pytest.fixture(scope="module")
 def settings():
-    return QUICK_ELECTIONS | {"rpc.on_follower": "forward"}
+    return {"rpc.on_follower": "forward"}
 
 
 @contextlib.contextmanager
@@ -40,7 +40,9 @@ def behind_nginx(cluster, folder, nodes, path=""):
             yield http, clients
 
 
-def lose(fault, cluster, node, others):
+def lose(fault, cluster, http, node, others):
+    # A node that is cut off before it has the public URL refuses each request of the proxy.
+    wait_for("the first node has the public URL", lambda: http.get("/master").is_success)
     if fault == "removed":
         cluster.is_spoilt = True
         cluster.output("node_remove", nid=node.id)
@@ -77,8 +79,8 @@ def test_a_large_file_and_a_websocket_pass(cluster, tmp_path, path):
 @pytest.mark.parametrize("fault", ["cut off", pytest.param("removed", marks=pytest.mark.long)])
 def test_both_clients_pass_over_a_first_node_without_a_master(cluster, tmp_path, fault):
     first, *others = nodes = cluster.roles()
-    with behind_nginx(cluster, tmp_path, nodes) as (_, clients):
-        lose(fault, cluster, first, others)
+    with behind_nginx(cluster, tmp_path, nodes) as (http, clients):
+        lose(fault, cluster, http, first, others)
         client, paths = clients.python(timeout=PATIENCE), [new_path(), new_path()]
         patient = ["--retry-for", PATIENCE, "config"]
         change = clients.cli(*patient, "set", paths[1], "blue")
@@ -93,7 +95,7 @@ def test_both_clients_pass_over_a_first_node_without_a_master(cluster, tmp_path,
 def test_only_the_paths_of_rpc_pass_over_it_and_soon_without_a_delay(cluster, tmp_path):
     master, first, other = cluster.roles()
     with behind_nginx(cluster, tmp_path, [first, master, other], "/tiebeam") as (http, _):
-        lose("cut off", cluster, first, [master, other])
+        lose("cut off", cluster, http, first, [master, other])
 
         def change(target):
             body = request("job_exec", "config_set", {"params": create(new_path())})
