@@ -336,9 +336,15 @@ impl FirmwareRollout<'_> {
     }
 
     async fn status_after_return(&self, name: &str) -> Option<slurm_drain::DeviceSlurmStatus> {
-        let status = self.query_slurm_node(name).await?;
-        slurm_resume::warn_if_unseen(&self.machine(name)?, &status);
-        Some(status)
+        let machine = self.machine(name).filter(|it| it.device.entry.scheduler.is_some())?;
+        let status = self.query_slurm_node(name).await;
+        match &status {
+            Some(status) => slurm_resume::warn_if_unseen(&machine, status),
+            // A job that is stopping cannot ask any more.
+            None if self.run.stop_reason().is_some() => {}
+            None => slurm_survey::warn_of_unchecked(self.run, [name]),
+        }
+        status
     }
 
     /// Whether someone other than this cluster's jobs may have drained the machine in Slurm before

@@ -307,6 +307,22 @@ def test_the_manuals_recipe_for_nhc_stops_at_the_first_bad_machine(fleet, comput
     assert (good.host.boots, following.host.resets) == (1, [])
 
 
+@both_rollouts
+def test_a_rollout_warns_if_slurm_does_not_answer(fleet, compute, shared, tmp_path, rollout):
+    _, bmc = compute(1)
+    booting, job, seen = bmc.gate("post"), rollout(fleet), tmp_path / "seen"
+    booting.wait()
+    # The last answer is the one that confirms the resume.
+    script = f'[ -e {seen} ] && exit 1\nout=$({need("sinfo")} "$@")\necho "$out"\n'
+    write_script(shared / "sinfo", script + f'case $out in *"|idle|"*) touch {seen};; esac')
+    try:
+        booting.open()
+        warnings = fleet.cluster.result(job).check().warnings
+    finally:
+        (shared / "sinfo").unlink()
+    assert any(it.startswith(f"{bmc.name}: Slurm did not answer") for it in warnings), warnings
+
+
 @pytest.mark.long
 def test_a_reason_from_before_only_warns(fleet, cluster, compute):
     slurm, known, following = compute(2)

@@ -12,6 +12,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::feature_level::SLURM_WATCH;
+use tiebeam_devices::check::Failure;
 use tiebeam_devices::config::Device;
 use tiebeam_devices::registry::DeviceRegistry;
 
@@ -77,12 +78,14 @@ pub struct Window<'a, R: Rollout> {
     pub order: Vec<String>,
     /// A drain hides a failed health check, so Slurm shows it only some time after the resume.
     resumed: Vec<Device>,
+    /// The resumed devices about which Slurm did not answer at the last check.
+    unchecked: Vec<String>,
 }
 
 impl<'a, R: Rollout> Window<'a, R> {
     pub fn new(run: &'a Run, rollout: &'a R, failures_max: usize) -> Self {
-        let (ends, order, resumed) = Default::default();
-        Window { run, rollout, failures_max, ends, order, resumed }
+        let (ends, order, resumed, unchecked) = Default::default();
+        Window { run, rollout, failures_max, ends, order, resumed, unchecked }
     }
 
     pub async fn run(&mut self, devices: &[String], at_once: usize) -> Result<(), JobError> {
@@ -128,9 +131,13 @@ impl<'a, R: Rollout> Window<'a, R> {
                     Either::Right(_) => continue,
                 },
             };
-            let Some(end) = end else { return Ok(()) };
+            let Some(end) = end else { break };
             self.add_end(end?);
         }
+        if !self.unchecked.is_empty() {
+            slurm_survey::warn_of_unchecked(run, self.unchecked.iter().map(String::as_str));
+        }
+        Ok(())
     }
 
     /// Also takes the devices that have ended out of `begun`.
@@ -158,18 +165,22 @@ impl<'a, R: Rollout> Window<'a, R> {
         }
         let mut asked = std::mem::take(&mut self.resumed);
         let mut survey = Box::pin(record_rejections(run, &asked));
-        let rejected = loop {
+        let found = loop {
             match select(survey.as_mut(), live.next()).await {
-                Either::Left((rejected, _)) => break rejected?,
+                Either::Left((found, _)) => break found?,
                 Either::Right((Some(end), _)) => self.add_end(end?),
                 Either::Right((None, rest)) => break rest.await?,
             }
         };
         drop(survey);
-        for (name, reason) in &rejected {
-            self.ends.get_mut(name).into_iter().for_each(|end| R::reject(end, reason));
+        asked.retain(|device| !matches!(found.get(&device.target.name), Some(Ok(_))));
+        self.unchecked.clear();
+        for (name, reason) in found {
+            match (reason, self.ends.get_mut(&name)) {
+                (Ok(reason), Some(end)) => R::reject(end, &reason),
+                _ => self.unchecked.push(name),
+            }
         }
-        asked.retain(|device| !rejected.contains_key(&device.target.name));
         self.resumed.append(&mut asked);
         Ok(())
     }
@@ -194,9 +205,10 @@ impl<'a, R: Rollout> Window<'a, R> {
 async fn record_rejections(
     run: &Run,
     devices: &[Device],
-) -> Result<BTreeMap<String, String>, JobError> {
+) -> Result<BTreeMap<String, Result<String, Failure>>, JobError> {
     let reasons = slurm_survey::foreign_reasons(run, devices).await;
     for (name, reason) in &reasons {
+        let Ok(reason) = reason else { continue };
         run.environment().record_value(&Mark::Rejected.key(name), reason.as_str().into()).await?;
     }
     Ok(reasons)

@@ -1,5 +1,5 @@
 //! Asks Slurm about many machines at once, before and during a rollout. Without an answer, the
-//! rollout goes on as if nothing were found, unless it selects by `group:sinfo`.
+//! rollout goes on, unless it selects by `group:sinfo`.
 
 use super::action_context::CONTACT_WAIT_S;
 use super::slurm_drain::POLL_TIMEOUT_S;
@@ -110,10 +110,23 @@ pub(super) async fn out_of_service(run: &Run, devices: &[Device]) -> BTreeMap<St
     find(run, devices, DevicePollRequest::default(), describe).await
 }
 
-/// The reason of each machine that a person, a health check or Slurm itself has taken out.
-pub(super) async fn foreign_reasons(run: &Run, devices: &[Device]) -> BTreeMap<String, String> {
-    let read = |report: &DeviceCheckReport| foreign_reason(report).map(str::to_owned);
-    find(run, devices, DevicePollRequest::default(), read).await
+/// The reason of each machine that a person, a health check or Slurm itself has taken out. A
+/// machine about which Slurm has not answered gets the query's failure.
+pub(super) async fn foreign_reasons(
+    run: &Run,
+    devices: &[Device],
+) -> BTreeMap<String, Result<String, Failure>> {
+    let read = |report: DeviceCheckReport| foreign_reason(&report).map(str::to_owned);
+    let reports = ask(run, devices, DevicePollRequest::default()).await.into_iter();
+    reports.filter_map(|(name, report)| Some((name, report.map(read).transpose()?))).collect()
+}
+
+pub(crate) fn warn_of_unchecked<'a>(run: &Run, names: impl IntoIterator<Item = &'a str>) {
+    run.warn_once(format!(
+        "{:.300}: Slurm did not answer afterwards, so a failed health check may have gone \
+         unnoticed. Look at `sinfo -R`",
+        compress_names(names)
+    ));
 }
 
 pub(crate) async fn warn_if_out_of_service(run: &Run, devices: &[Device]) {
