@@ -135,15 +135,12 @@ pub(super) fn warn_of_missing_marks(run: &Run) {
 pub(super) fn warn_of_old_keys(run: &Run) {
     let Ok(keys) = run.secrets().rotation() else { return };
     let config = run.config();
-    let is_old = |path: &ConfigPath| {
-        let stored = config.get(path).map(|node| node.to_sealed_value()).unwrap_or_default();
-        sealed_ciphertext(&stored).is_some_and(|text| keys.has_old_key(text))
-    };
+    let is_old = |secret: &Value| sealed_ciphertext(secret).is_some_and(|it| keys.has_old_key(it));
     let mut old = Vec::new();
     for change in run.config_changes() {
         let Some(value) = &change.value else { continue };
-        let secrets = hidden_secrets(ConfigPath::from_unchecked(&change.path), value);
-        old.extend(secrets.into_iter().map(|(path, _)| path).filter(is_old));
+        let placed = sealed_secrets(&config, ConfigPath::from_unchecked(&change.path), value);
+        old.extend(placed.into_iter().filter(|(_, secret)| is_old(secret)).map(|(path, _)| path));
     }
     if !old.is_empty() {
         run.warn(format!(
