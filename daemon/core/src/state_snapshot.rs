@@ -60,8 +60,9 @@ pub fn decode(bytes: &[u8]) -> Result<State, StateSnapshotDecodeError> {
         state.queue.insert(job);
     }
     let begun = state.waiting.iter().chain(&state.running).filter_map(|job| state.jobs.get(job));
-    let children = begun.filter(|job| job.record.part_of().is_some());
-    state.child_jobs = children.map(|job| job.sequence).collect();
+    for job in Vec::from_iter(begun.cloned()) {
+        state.index_if_child(&job);
+    }
     match state.feature_level {
         level if level > feature_level::supported() => Err(StateSnapshotDecodeError::Level(level)),
         _ => Ok(state),
