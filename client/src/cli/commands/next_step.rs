@@ -28,10 +28,19 @@ fn is_refused_by_rule(error: &CliError) -> bool {
     error.code() == Some(ErrorCode::Forbidden) && error.field() == Some("plan")
 }
 
+/// Null if the call fails, because a note must not fail its command.
+fn plan_info(session: &mut CliSession, id: &str) -> Value {
+    session.client().ok().and_then(|it| it.info(id).ok()).unwrap_or_default()
+}
+
 /// Says who must approve a plan, and perhaps asks them. Returns whether the rule is on.
 pub(super) fn note_approval(session: &mut CliSession, id: &str, intent: Intent) -> bool {
+    let info = plan_info(session, id);
+    note_approvers(session, id, &info, intent)
+}
+
+fn note_approvers(session: &mut CliSession, id: &str, info: &Value, intent: Intent) -> bool {
     let Ok(client) = session.client() else { return false };
-    let info = client.info(id).unwrap_or_default();
     let Some(group) = info["open_plan"]["approvers"].as_str() else { return false };
     let request =
         || match client.run("approval_request", json!({"plan": id}), &StartOptions::default()) {
@@ -42,7 +51,7 @@ pub(super) fn note_approval(session: &mut CliSession, id: &str, intent: Intent) 
             asked => asked.is_ok(),
         };
     let note = match intent {
-        _ if !lacks_approval(&info) => return true,
+        _ if !lacks_approval(info) => return true,
         Intent::Preview => {
             format!("it needs an approval; ask {group} with: tiebeam approval request {id}")
         }
@@ -64,16 +73,18 @@ pub(super) fn print(
     is_wanted: bool,
 ) -> bool {
     let id = &result.result_jobid;
-    let is_plan = result.result_plan.as_ref().is_some_and(|plan| plan["plan"] == **id);
-    if is_plan && (note_approval(session, id, intent) || is_wanted) {
-        let info = session.client().ok().and_then(|it| it.info(id).ok()).unwrap_or_default();
+    if result.result_plan.as_ref().is_none_or(|plan| plan["plan"] != **id) {
+        return false;
+    }
+    let info = plan_info(session, id);
+    if note_approvers(session, id, &info, intent) || is_wanted {
         let secrets = String::from_iter(secret_params(&info).map(|it| format!(" {it}: VALUE")));
         session.print_note_to_stderr(&format!("apply with: tiebeam apply {id}{secrets}"));
         if !secrets.is_empty() {
             session.print_note_to_stderr("a plan keeps no secret, so give the same VALUE again");
         }
     }
-    is_plan
+    true
 }
 
 /// The parameters that a plan's record does not keep.
