@@ -25,8 +25,6 @@ use tokio::io::AsyncWriteExt;
 use zeroize::Zeroizing;
 
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
-/// This ends before `DELIVERY_TIMEOUT`, so that the error can quote sendmail.
-const MAIL_TIMEOUT: Duration = Duration::from_secs(29);
 /// The exit statuses of sendmail for bad data, an unknown user and an unknown host (`sysexits.h`).
 const MAIL_REFUSALS: [i32; 3] = [65, 67, 68];
 
@@ -86,25 +84,18 @@ impl Destination {
 
     /// Delivers a message, and returns once the receiver has accepted it.
     pub(super) async fn deliver(&self, message: &Notification) -> Result<(), DeliveryError> {
-        let sent = async {
-            match self.feed.form {
-                NotificationFormat::Webhook => self.post_webhook(message, json!(message)).await,
-                NotificationFormat::Slack => {
-                    self.post_webhook(message, slack_payload(message)).await
-                }
-                NotificationFormat::Teams => {
-                    self.post_webhook(message, teams_payload(message)).await
-                }
-                NotificationFormat::Mail => self.send_mail(message).await,
-                NotificationFormat::Lines => self
-                    .write_to_file_or_syslog(message)
-                    .await
-                    .map_err(|error| format!("{}: {error}", *self.to).into()),
+        let payload = match self.feed.form {
+            NotificationFormat::Webhook => json!(message),
+            NotificationFormat::Slack => slack_payload(message),
+            NotificationFormat::Teams => teams_payload(message),
+            // `send_mail` applies the timeout itself, so that its error can quote sendmail.
+            NotificationFormat::Mail => return self.send_mail(message).await,
+            NotificationFormat::Lines => {
+                let written = with_timeout(self.write_to_file_or_syslog(message)).await?;
+                return written.map_err(|error| format!("{}: {error}", *self.to).into());
             }
         };
-        tokio::time::timeout(DELIVERY_TIMEOUT, sent)
-            .await
-            .map_err(|_| format!("no answer within {DELIVERY_TIMEOUT:?}"))?
+        with_timeout(self.post_webhook(message, payload)).await?
     }
 
     async fn post_webhook(&self, message: &Notification, body: Value) -> Result<(), DeliveryError> {
@@ -177,7 +168,7 @@ impl Destination {
             .env("PATH", path);
         let not_run = |failure: Failure| format!("sendmail: {}", failure.why);
         command.stdin(subprocess::create_memory_file(&text).map_err(not_run)?);
-        let ended = subprocess::run_with_limits(command, MAIL_TIMEOUT, OUTPUT_BYTES_MAX).await;
+        let ended = subprocess::run_with_limits(command, DELIVERY_TIMEOUT, OUTPUT_BYTES_MAX).await;
         let private = Zeroizing::new(format!("{} {}", *self.to, message.data_values_as_text()));
         sendmail_result(&ended.map_err(not_run)?, &private)
     }
@@ -206,11 +197,16 @@ impl Destination {
     }
 }
 
+async fn with_timeout<T>(delivery: impl Future<Output = T>) -> Result<T, String> {
+    let ended = tokio::time::timeout(DELIVERY_TIMEOUT, delivery).await;
+    ended.map_err(|_| format!("no answer within {DELIVERY_TIMEOUT:?}"))
+}
+
 fn sendmail_result(ended: &SubprocessOutput, private: &str) -> Result<(), DeliveryError> {
     let mut text = match ended.status {
         Some(0) => return Ok(()),
         Some(code) => format!("sendmail: exit status: {code}"),
-        None if ended.timed_out => format!("sendmail: no answer within {MAIL_TIMEOUT:?}"),
+        None if ended.timed_out => format!("sendmail: no answer within {DELIVERY_TIMEOUT:?}"),
         None => "sendmail: ended by a signal".to_owned(),
     };
     let excerpt = delivery_error::body_excerpt(ended.errors.trim(), private);
