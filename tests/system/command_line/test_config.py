@@ -82,6 +82,14 @@ def test_an_edit_shows_its_diff_asks_and_leaves_no_file(cluster, shell, editor, 
     assert not list(tmp_path.glob("*.yaml"))
 
 
+def test_an_edit_without_a_terminal_takes_the_flag_of_its_hint(cluster, shell, editor):
+    editor(NEW_PORT)
+    assert "--yes" in shell(EDIT, status=2)
+    assert cluster.client.config_get("app/web") == WEB
+    assert "[y/N]" not in shell(f"{EDIT} --yes")
+    assert cluster.client.config_get("app/web") == {"host": "a", "port": 81}
+
+
 @pytest.mark.parametrize(("port", "typed", "status"), [("81", "n\n", 1), ("[81", "y\n", 2)])
 def test_a_refused_or_unreadable_edit_is_kept(
     cluster, shell, editor, tmp_path, port, typed, status

@@ -23,6 +23,9 @@ pub struct ConfigEditCommand {
     /// The path to edit, e.g. app/web (default: all of `app`)
     #[arg(value_name = "PATH", default_value = "app")]
     path: String,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
     #[command(flatten)]
     options: super::ConfigWriteCliArgs,
 }
@@ -57,7 +60,7 @@ impl ConfigEditCommand {
             path: &self.path,
             question: format!("Put this in place of {}?", self.path),
             options: self.options,
-            yes: false,
+            yes: self.yes,
             base_revision,
         };
         let result = change.confirm_and_run(session, |expected| {
