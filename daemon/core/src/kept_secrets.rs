@@ -108,7 +108,7 @@ mod tests {
     use crate::config::diff::diff_trees;
     use crate::config::path::path;
     use crate::config::tree::encode_sealed_secret;
-    use crate::fixture::single_node_state;
+    use crate::fixture::{apply_next_entry, command_intent_entry, single_node_state};
 
     fn replace(state: &mut State, name: &str, bytes: usize) {
         let before = state.config.clone();
@@ -141,6 +141,20 @@ mod tests {
         state.clock_us += KEPT_US;
         assert!(!has(&state, state.revision));
         replace(&mut state, "new", 1);
+        assert_eq!(state.kept_secrets, KeptSecrets::default());
+    }
+
+    #[test]
+    fn an_entry_that_changes_no_value_drops_expired_secrets() {
+        let mut state = single_node_state();
+        state.feature_level = crate::feature_level::KEPT_SECRETS;
+        (0..2).for_each(|_| replace(&mut state, "a", 1));
+
+        // Each entry advances the clock by one microsecond.
+        state.clock_us += KEPT_US - 2;
+        apply_next_entry(&mut state, command_intent_entry(11));
+        assert!(has(&state, state.revision));
+        apply_next_entry(&mut state, command_intent_entry(11));
         assert_eq!(state.kept_secrets, KeptSecrets::default());
     }
 }
