@@ -91,7 +91,8 @@ def test_the_version_decides_when_the_task_is_forgotten(site):
 @pytest.mark.long
 @pytest.mark.parametrize("is_staged", [False, True])
 def test_a_task_that_vanishes_is_named_if_the_old_version_stays(site, is_staged):
-    flash = Flash(site, "BIOS", version=None if is_staged else "1.0")
+    # The job restarts the machine after 60 polls without a task, and the write must end before.
+    flash = Flash(site, "BIOS", device={"look_s": 0.5}, version=None if is_staged else "1.0")
     write = flash.start_until("write")
     flash.goes_on(looks=3)
     flash.bmc.forget_task(flash.bmc.updates[0].task["@odata.id"])
