@@ -55,6 +55,20 @@ pub fn append_former_reason(ours: &str, former: &str) -> String {
     format!("{ours}{FORMER_REASON_PREFIX}{former})")
 }
 
+/// Notes in Tiebeam's reason if the node is dead already, so that a later rollout does not take it
+/// for one that this job has broken.
+pub fn drain_reason(ours: &str, state: &str) -> String {
+    match is_not_responding(state) {
+        true => append_former_reason(ours, NOT_RESPONDING),
+        false => ours.to_owned(),
+    }
+}
+
+/// Whether the node did not respond when a job drained it, and still does not.
+pub fn is_still_dead(state: &str, reason: &str) -> bool {
+    is_not_responding(state) && reason.contains(&append_former_reason("", NOT_RESPONDING))
+}
+
 /// Extracts the job id from a Slurm drain reason that Tiebeam set; `None` if someone has edited the
 /// reason since.
 pub fn parse_drain_job_id(reason: &str) -> Option<&str> {

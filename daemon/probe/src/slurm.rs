@@ -121,7 +121,10 @@ pub async fn drain_or_resume(
             == slurm_node_state::parse_drain_job_id(our_reason)
     };
     let update: &[&str] = match (change, reason) {
-        (SlurmDrainRequest::Drain, None | Some(NOT_RESPONDING)) => &["State=DRAIN", &reason_arg],
+        (SlurmDrainRequest::Drain, None | Some(NOT_RESPONDING)) => &[
+            "State=DRAIN",
+            &format!("Reason={}", slurm_node_state::drain_reason(our_reason, state)),
+        ],
         (SlurmDrainRequest::Drain, Some(reason)) if slurm_node_state::is_in_service(state) => &[
             "State=DRAIN",
             &format!("Reason={}", slurm_node_state::append_former_reason(our_reason, reason)),

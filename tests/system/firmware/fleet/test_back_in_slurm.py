@@ -410,6 +410,30 @@ def test_an_earlier_jobs_drain_goes_first_and_a_dead_machine_last(fleet, cluster
     assert order == [earlier.name, idle.name, busy.name, dead.name]
 
 
+@pytest.mark.long
+def test_a_dead_machine_stays_last_in_the_next_rollout(fleet, cluster, compute):
+    slurm, dead, healthy = compute(2)
+    cluster.output("device_set", devices=dead.name, up_s=2)
+    slurm.kill(dead.name)
+    slurm.down(dead.name, SILENT)
+    slurm.run("scontrol", "update", f"nodename={dead.name}", "state=noresp")
+    for boots in (1, 2):
+        dead.host.denies_login = False
+        dead.host.at_boot = [lambda: setattr(dead.host, "denies_login", True)]
+        assert list(failures(cluster.result(roll(fleet)))) == [dead.name]
+        assert healthy.host.boots == boots and "tiebeam job" in slurm.reason(dead.name)
+    others = f"{fleet.devices},!group:sinfo"
+    assert list(preview(fleet.client, others)) == [healthy.name]
+
+    # After its repair, only the job's drain keeps it out, and a rollout returns it.
+    dead.host.denies_login = False
+    cluster.output("device_set", devices=dead.name, up_s=60)
+    slurm.start_slurmd(dead.name)
+    wait_for("its answer", lambda: "*" not in slurm.word(dead.name), pause=0.3)
+    cluster.output("device_reboot", ROLLING, devices=others)
+    assert slurm.word(dead.name) == "idle"
+
+
 def preview(client, devices):
     return client.exec("device_reboot", {"devices": devices}, dry_run=True).output
 

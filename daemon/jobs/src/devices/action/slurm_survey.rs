@@ -16,7 +16,8 @@ use tiebeam_devices::hostlist::compress_names;
 use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollRequest};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::slurm_node_state::{
-    indicates_running_jobs, is_in_service, is_not_responding, is_out_of_service, parse_drain_job_id,
+    indicates_running_jobs, is_in_service, is_not_responding, is_out_of_service, is_still_dead,
+    parse_drain_job_id,
 };
 
 /// The most reasons that a plan's warning lists.
@@ -67,6 +68,12 @@ fn foreign_reason(report: &DeviceCheckReport) -> Option<&str> {
     reason(report).filter(|it| parse_drain_job_id(it).is_none())
 }
 
+/// Whether a job has left the machine drained. One that was dead before that job does not count.
+fn is_left_drained(report: &DeviceCheckReport) -> bool {
+    reason(report)
+        .is_some_and(|it| parse_drain_job_id(it).is_some() && !is_still_dead(state(report), it))
+}
+
 /// The order of a rollout's machines.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Turn {
@@ -83,7 +90,7 @@ fn turn(report: &DeviceCheckReport) -> Turn {
     let state = state(report);
     let has_jobs =
         report.value_of_check(&CheckKind::Jobs).as_u64() > Some(0) || indicates_running_jobs(state);
-    let is_ours = reason(report).and_then(parse_drain_job_id).is_some();
+    let is_ours = is_left_drained(report);
     match () {
         () if !is_ours && (is_out_of_service(state) || is_not_responding(state)) => {
             Turn::OutOfService
@@ -167,7 +174,8 @@ pub(crate) async fn select_devices(
     let select = |group: Vec<&str>| shared_params::select_with_sinfo(registry, run.params(), group);
     let mut names = select(group.clone())?;
     // A repeated rollout must not skip the machines on which it has failed, or one in service.
-    group.retain(|name| reports[*name].as_ref().is_ok_and(|it| foreign_reason(it).is_some()));
+    let is_out = |report: &DeviceCheckReport| reason(report).is_some() && !is_left_drained(report);
+    group.retain(|name| reports[*name].as_ref().is_ok_and(is_out));
     names.extend(select(group)?);
     let left_out = &select(Vec::new())? - &names;
     if !left_out.is_empty() {
