@@ -560,7 +560,8 @@ def test_a_cancelled_rollout_names_only_the_machine_that_stays_drained(fleet, cl
     booting.wait()
     fleet.client.cancel(job)
     result = cluster.result(job)
-    assert result.name == "CANCELLED", result
+    # A cancelled job cannot ask Slurm whether somebody has drained the machine meanwhile.
+    assert result.name == "CANCELLED" and "`sinfo -R`" in str(result.warnings), result
     booting.open()
     return_as_told(slurm, result, caught)
 

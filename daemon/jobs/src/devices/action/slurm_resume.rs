@@ -203,6 +203,7 @@ pub(super) fn warn_of_left_out(run: &Run, nodes: Vec<&str>) {
         false => "may stay out of Slurm, as unexpectedly rebooted",
     };
     run.warn(format!(
-        "{nodes} {fate}. Once it is well, run: scontrol update nodename='{nodes}' state=resume"
+        "{nodes} {fate}. Once it is well, and `sinfo -R` shows nobody else's reason, run: scontrol \
+         update nodename='{nodes}' state=resume"
     ));
 }
