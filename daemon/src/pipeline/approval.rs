@@ -86,6 +86,12 @@ pub(super) fn check(
     Ok(())
 }
 
+/// A plan expires by the cluster's clock or by the wall clock, whichever comes first.
+fn time_left_us(state: &State, plan: &SavedDryRunPlan) -> u64 {
+    let by_wall = plan.until.map(|end| u64::try_from(end.0 - state.wall.0).unwrap_or(0));
+    plan.expires_us.saturating_sub(state.clock_us).min(by_wall.unwrap_or(u64::MAX))
+}
+
 /// The same user's other requests for the same change, oldest first. A stale one is left out.
 fn equal_plans(
     engine: &Engine,
@@ -106,8 +112,11 @@ fn equal_plans(
             && plan_state::stale_path(state, &made).is_none();
         let usual_end = made.stages.finished?.0.saturating_add_unsigned(USUAL_LIFETIME_MAX_US);
         let is_lengthened = other.until.is_some_and(|end| end.0 > usual_end);
-        let by = &other.approved_by;
-        fits.then(|| json!({"plan": id, "approved_by": by, "lengthened": is_lengthened}))
+        let row = json!({
+            "plan": id, "approved_by": other.approved_by, "lengthened": is_lengthened,
+            "expires_in_s": time_left_us(state, other) / 1_000_000,
+        });
+        fits.then_some(row)
     };
     same_calls.filter_map(row).collect()
 }

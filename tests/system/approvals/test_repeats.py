@@ -3,6 +3,7 @@
 import json
 import re
 import shlex
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -17,7 +18,7 @@ from lab.approvals import (
     shell_of,
     state_of,
 )
-from lab.cluster import PASSWORD
+from lab.cluster import PASSWORD, wait_for
 from lab.records import wait_for_record
 from sign_on.logins import files_with
 
@@ -152,6 +153,25 @@ def test_a_pipeline_goes_on_with_its_request_unless_that_was_lengthened(rule, ad
     grant(rule.lea, planned)
     change.run("--wait-for-approval 1s")
     assert [state_of(admin, it) for it in (planned, for_sunday)] == ["applied", "approved"]
+
+
+@changes("definition")
+def test_a_pipeline_does_not_wait_for_a_request_that_expires_first(rule, admin, change):
+    long_wait = "--wait-for-approval 24h"
+    expiring = asked_in(change.run("--wait-for-approval 1s", 5))
+    earlier = set(listed(rule.lea))
+    with ThreadPoolExecutor() as pool:
+        pipeline = pool.submit(change.run, long_wait)
+        (planned,) = wait_for("a new request", lambda: set(listed(rule.lea)) - earlier)
+        grant(rule.lea, planned)
+        pipeline.result()
+    assert state_of(admin, planned) == "applied" != state_of(admin, expiring)
+
+    # An approved request needs no wait.
+    change.reset()
+    grant(rule.lea, approved := change.request())
+    change.run(long_wait)
+    assert state_of(admin, approved) == "applied"
 
 
 def test_a_new_secret_needs_two_approvals_and_is_never_in_clear(cluster, rule, admin):

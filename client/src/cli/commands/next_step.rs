@@ -105,10 +105,19 @@ fn plan_id(row: &Value) -> Option<String> {
 }
 
 /// The request that an earlier run of a pipeline has made for this plan's change, or else this
-/// plan. A request that was lengthened may be meant for a later day.
-pub(super) fn reuse_request(session: &mut CliSession, id: &str) -> Result<String, CliError> {
+/// plan. A request that was lengthened may be meant for a later day, and an undecided one must not
+/// expire during the `wait`.
+pub(super) fn reuse_request(
+    session: &mut CliSession,
+    id: &str,
+    wait: Option<Duration>,
+) -> Result<String, CliError> {
     let info = session.client()?.info(id)?;
-    let usual = equal_requests(&info).into_iter().find(|row| row["lengthened"] != true);
+    let lasts = |row: &Value| {
+        row["approved_by"].is_string()
+            || row["expires_in_s"].as_u64().map(Duration::from_secs) >= wait
+    };
+    let usual = equal_requests(&info).into_iter().find(|it| it["lengthened"] != true && lasts(it));
     Ok(usual.filter(|_| lacks_approval(&info)).and_then(plan_id).unwrap_or_else(|| id.to_owned()))
 }
 

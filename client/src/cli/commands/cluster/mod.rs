@@ -234,7 +234,7 @@ fn apply(
             return Ok(CliExitStatus::JobFailed);
         }
     }
-    let result_jobid = next_step::reuse_request(session, &planned.result_jobid)?;
+    let result_jobid = next_step::reuse_request(session, &planned.result_jobid, patience)?;
     apply_plan(session, call, options, &ResultObject { result_jobid, ..planned }, yes, patience)
 }
 
