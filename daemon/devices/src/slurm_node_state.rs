@@ -55,10 +55,15 @@ pub fn append_former_reason(ours: &str, former: &str) -> String {
     format!("{ours}{FORMER_REASON_PREFIX}{former})")
 }
 
+/// Power saving hides `*`, so a node that is out of service and asleep counts too.
+fn seems_dead(state: &str) -> bool {
+    is_not_responding(state) || is_saving_power(state) && is_out_of_service(state)
+}
+
 /// Notes in Tiebeam's reason if the node is dead already, so that a later rollout does not take it
 /// for one that this job has broken.
 pub fn drain_reason(ours: &str, state: &str) -> String {
-    match is_not_responding(state) {
+    match seems_dead(state) {
         true => append_former_reason(ours, NOT_RESPONDING),
         false => ours.to_owned(),
     }
@@ -66,7 +71,7 @@ pub fn drain_reason(ours: &str, state: &str) -> String {
 
 /// Whether the node did not respond when a job drained it, and still does not.
 pub fn is_still_dead(state: &str, reason: &str) -> bool {
-    is_not_responding(state) && reason.contains(&append_former_reason("", NOT_RESPONDING))
+    seems_dead(state) && reason.contains(&append_former_reason("", NOT_RESPONDING))
 }
 
 /// Extracts the job id from a Slurm drain reason that Tiebeam set; `None` if someone has edited the
@@ -114,6 +119,23 @@ mod tests {
             ("tiebeam job failed", false),
         ] {
             assert_eq!(is_restart_drain_reason(reason), is_lifted, "{reason}");
+        }
+    }
+
+    #[test]
+    fn a_node_is_still_dead_only_if_it_was_so_before_its_drain() {
+        for (before, now, is_dead) in [
+            ("down*", "drained*", true),
+            ("idle*", "drained*", true),
+            ("down*", "drained~", true),
+            ("down~", "drained~", true),
+            ("down*", "drained", false),
+            ("idle", "drained*", false),
+            ("idle~", "drained~", false),
+        ] {
+            let reason = drain_reason("tiebeam job 1.5", before);
+            assert_eq!(is_still_dead(now, &reason), is_dead, "{before}, then {now}");
+            assert_eq!(parse_drain_job_id(&reason), Some("1.5"));
         }
     }
 

@@ -107,7 +107,7 @@ pub(crate) async fn sort_for_drain(run: &Run, devices: &mut [Device]) {
     devices.sort_by_key(|device| turns.get(&device.target.name).copied().unwrap_or(Turn::Idle));
 }
 
-/// Describes each machine that Slurm has out of service, unless a job has drained it.
+/// Describes each machine that Slurm has out of service, unless it `is_left_drained`.
 pub(super) async fn out_of_service(run: &Run, devices: &[Device]) -> BTreeMap<String, String> {
     let describe = |report: &DeviceCheckReport| {
         let reason = reason(report).map(|it| format!(" ({it})")).unwrap_or_default();
