@@ -7,7 +7,7 @@ use super::promises::LAG_US;
 use super::quirks::{DOWN_S, Quirks};
 use super::site::SimulatedSite;
 use serde_json::{Value, json};
-use tiebeam_devices::slurm_node_state::parse_drain_job_id;
+use tiebeam_devices::slurm_node_state::{is_still_dead, parse_drain_job_id};
 use tiebeam_proto::Outcome;
 
 pub const MACHINES: [&str; 3] = ["d1", "d2", "d3"];
@@ -89,7 +89,9 @@ impl Outset {
                 one.is_in_service(called_us) && one.quirks.is_some_and(Quirks::recovers)
             }),
             out_of_service: those(&|one: &Machine| {
-                one.drain.as_deref().is_some_and(|it| parse_drain_job_id(it).is_none())
+                one.drain.as_deref().is_some_and(|it| {
+                    parse_drain_job_id(it).is_none() || one.is_silent && is_still_dead("down*", it)
+                })
             }),
             drained_by_person: those(&|one: &Machine| {
                 one.drain.as_deref().is_some_and(|it| it.ends_with(BAD_DIMM))

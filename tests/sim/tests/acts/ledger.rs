@@ -10,7 +10,7 @@ use tiebeam_core::Job;
 use tiebeam_core::device_action_state::ActionOnDevice;
 use tiebeam_core::job::live::parse_job_id;
 use tiebeam_core::raft_proposal::JobFunctionResult;
-use tiebeam_devices::probe_action_request::DRAIN_REASON_PREFIX;
+use tiebeam_devices::slurm_node_state::parse_drain_job_id;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::{JobRecord, Mode};
 
@@ -132,8 +132,8 @@ impl SimulatedSite {
         let device_result = output.map_or(&Value::Null, |all| &all[&aim.device]);
         let machine = &self.machines[aim.device.as_str()];
         let warns = |text: &str| record.result.result_warnings.iter().any(|it| it.contains(text));
-        let drains =
-            machine.drain == Some(format!("{DRAIN_REASON_PREFIX}{id}")) && !warns("still drained");
+        let drained_by = machine.drain.as_deref().and_then(parse_drain_job_id);
+        let drains = drained_by == Some(&**id) && !warns("still drained");
         let goes_off = machine.asked_by == Some(job.sequence) && !warns("stays off");
         let hides_cut = (goes_off || machine.cut_by == Some(job.sequence))
             && device_result["result"] != "left off";

@@ -7,7 +7,9 @@ use serde_json::json;
 use tiebeam_devices::check::kind::CheckKind;
 use tiebeam_devices::probe_action_request::{NOT_RESPONDING, REASON_KEPT, SlurmDrainRequest};
 use tiebeam_devices::probe_protocol::DeviceCheckReport;
-use tiebeam_devices::slurm_node_state::is_restart_drain_reason;
+use tiebeam_devices::slurm_node_state::{
+    drain_reason, is_restart_drain_reason, parse_drain_job_id,
+};
 
 const LOW_MEMORY: &str = "Low RealMemory";
 /// Slurm's `HealthCheckInterval`. It is shorter than a boot, so slurmd also checks at its start.
@@ -74,10 +76,13 @@ impl SimulatedSite {
         let reason = self.machines[name].drain.clone();
         match (change, reason.as_deref()) {
             (SlurmDrainRequest::Drain, None | Some(NOT_RESPONDING)) => {
-                self.machine(name).drain = Some(ours.to_owned());
+                let state = if self.machines[name].is_silent { "down*" } else { "idle" };
+                self.machine(name).drain = Some(drain_reason(ours, state));
             }
             (SlurmDrainRequest::Undrain, _) if self.plant == Some(ActFault::NoUndrain) => {}
-            (SlurmDrainRequest::Undrain, Some(reason)) if reason == ours => {
+            (SlurmDrainRequest::Undrain, Some(reason))
+                if parse_drain_job_id(reason) == parse_drain_job_id(ours) =>
+            {
                 self.machine(name).drain = None;
                 self.count("drain taken back");
             }
