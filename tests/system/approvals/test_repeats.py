@@ -156,16 +156,18 @@ def test_a_pipeline_goes_on_with_its_request_unless_that_was_lengthened(rule, ad
 
 
 @changes("definition")
-def test_a_pipeline_does_not_wait_for_a_request_that_expires_first(rule, admin, change):
+@pytest.mark.parametrize("takes_earlier", [False, True])
+def test_a_pipeline_asks_anew_if_its_request_expires_first(rule, admin, change, takes_earlier):
     long_wait = "--wait-for-approval 24h"
     expiring = asked_in(change.run("--wait-for-approval 1s", 5))
     earlier = set(listed(rule.lea))
     with ThreadPoolExecutor() as pool:
         pipeline = pool.submit(change.run, long_wait)
         (planned,) = wait_for("a new request", lambda: set(listed(rule.lea)) - earlier)
-        grant(rule.lea, planned)
+        taken, other = (expiring, planned) if takes_earlier else (planned, expiring)
+        grant(rule.lea, taken)
         pipeline.result()
-    assert state_of(admin, planned) == "applied" != state_of(admin, expiring)
+    assert state_of(admin, taken) == "applied" != state_of(admin, other)
 
     # An approved request needs no wait.
     change.reset()

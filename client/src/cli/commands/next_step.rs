@@ -104,21 +104,15 @@ fn plan_id(row: &Value) -> Option<String> {
     row["plan"].as_str().map(str::to_owned)
 }
 
-/// The request that an earlier run of a pipeline has made for this plan's change, or else this
-/// plan. A request that was lengthened may be meant for a later day, and an undecided one must not
-/// expire during the `wait`.
-pub(super) fn reuse_request(
-    session: &mut CliSession,
-    id: &str,
-    wait: Option<Duration>,
-) -> Result<String, CliError> {
-    let info = session.client()?.info(id)?;
+/// The request that an earlier run of a pipeline has made for this plan's change. A request that
+/// was lengthened may be meant for a later day, and an undecided one must not expire in the `wait`.
+fn reusable_request(info: &Value, wait: Option<Duration>) -> Option<String> {
     let lasts = |row: &Value| {
         row["approved_by"].is_string()
             || row["expires_in_s"].as_u64().map(Duration::from_secs) >= wait
     };
-    let usual = equal_requests(&info).into_iter().find(|it| it["lengthened"] != true && lasts(it));
-    Ok(usual.filter(|_| lacks_approval(&info)).and_then(plan_id).unwrap_or_else(|| id.to_owned()))
+    let usual = equal_requests(info).into_iter().find(|it| it["lengthened"] != true && lasts(it));
+    usual.filter(|_| lacks_approval(info)).and_then(plan_id)
 }
 
 /// The approved plans that may equal this one. A daemon before 0.1.6 does not compare plans, but it
@@ -175,24 +169,51 @@ pub(super) fn run_or_ask(
     Err(crate::Error::Rpc(error.hint(hint)).into())
 }
 
-/// Asks for an approval, and waits for the decision. `Ok` means that the plan can be applied.
+/// Asks for an approval, and waits for the decision. Returns the plan to apply, or `None` if
+/// nobody has decided in time.
 pub(super) fn wait_for_approval(
     session: &mut CliSession,
     id: &str,
     limit: Option<Duration>,
-) -> Result<CliExitStatus, CliError> {
-    let Some(limit) = limit else { return Ok(CliExitStatus::Ok) };
+) -> Result<Option<String>, CliError> {
+    poll_approval(session, id, limit, |_| None)
+}
+
+/// Like `wait_for_approval`, for a plan that the user has not named. An earlier request for the
+/// same change serves as well, because an approver may well pick the older of the two.
+pub(super) fn reuse_and_wait(
+    session: &mut CliSession,
+    id: &str,
+    limit: Option<Duration>,
+) -> Result<Option<String>, CliError> {
+    let reused = reusable_request(&session.client()?.info(id)?, limit);
+    let find_approved = |info: &Value| reusable_request(info, Some(Duration::MAX));
+    poll_approval(session, reused.as_deref().unwrap_or(id), limit, find_approved)
+}
+
+fn poll_approval(
+    session: &mut CliSession,
+    id: &str,
+    limit: Option<Duration>,
+    find_other: impl Fn(&Value) -> Option<String>,
+) -> Result<Option<String>, CliError> {
+    let Some(limit) = limit else { return Ok(Some(id.to_owned())) };
     let begun = Instant::now();
     note_approval(session, id, Intent::Request);
     loop {
         match session.client()?.info(id).map_err(CliError::from) {
-            Ok(info) if lacks_approval(&info) => {}
+            Ok(info) if lacks_approval(&info) => {
+                if let Some(other) = find_other(&info) {
+                    session.print_note_to_stderr(&format!("the equal plan {other} is approved"));
+                    return Ok(Some(other));
+                }
+            }
             Ok(info) => {
                 let end =
                     info["plan_state"]["text"].as_str().filter(|_| info["open_plan"].is_null());
                 let failure =
                     |end| CliError::Failed { message: format!("the plan {id} {end}"), hint: None };
-                return end.map_or(Ok(CliExitStatus::Ok), |end| Err(failure(end)));
+                return end.map_or(Ok(Some(id.to_owned())), |end| Err(failure(end)));
             }
             Err(error)
                 if error.exit_status() == CliExitStatus::Unreachable && begun.elapsed() < limit => {
@@ -201,7 +222,7 @@ pub(super) fn wait_for_approval(
         }
         if begun.elapsed() >= limit {
             session.print_note_to_stderr(&format!("the plan {id} still waits for an approval"));
-            return Ok(CliExitStatus::Unfinished);
+            return Ok(None);
         }
         std::thread::sleep(POLL);
     }

@@ -80,9 +80,8 @@ pub struct ApplyPlanCommand {
 
 impl RunnableSubcommand for ApplyPlanCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
-        match next_step::wait_for_approval(session, &self.plan, self.wait_for_approval)? {
-            CliExitStatus::Ok => {}
-            undecided => return Ok(undecided),
+        if next_step::wait_for_approval(session, &self.plan, self.wait_for_approval)?.is_none() {
+            return Ok(CliExitStatus::Unfinished);
         }
         let record = session.client()?.info(&self.plan)?;
         let text = |key: &str| record[key].as_str().map(str::to_owned);

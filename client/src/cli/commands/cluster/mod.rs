@@ -234,8 +234,12 @@ fn apply(
             return Ok(CliExitStatus::JobFailed);
         }
     }
-    let result_jobid = next_step::reuse_request(session, &planned.result_jobid, patience)?;
-    apply_plan(session, call, options, &ResultObject { result_jobid, ..planned }, yes, patience)
+    match next_step::reuse_and_wait(session, &planned.result_jobid, patience)? {
+        Some(result_jobid) => {
+            apply_plan(session, call, options, &ResultObject { result_jobid, ..planned }, yes)
+        }
+        None => Ok(CliExitStatus::Unfinished),
+    }
 }
 
 fn apply_plan(
@@ -244,14 +248,8 @@ fn apply_plan(
     options: &ConfigWriteCliArgs,
     planned: &ResultObject,
     prints_changes: bool,
-    patience: Option<Duration>,
 ) -> Result<CliExitStatus, CliError> {
-    let id = &planned.result_jobid;
-    match next_step::wait_for_approval(session, id, patience)? {
-        CliExitStatus::Ok => {}
-        undecided => return Ok(undecided),
-    }
-    let plan = Some(id.clone());
+    let plan = Some(planned.result_jobid.clone());
     let start = StartOptions { plan, ..options.start_options(false) };
     let mut result = next_step::run_or_ask(session, &start, |session, start| {
         call.run(session, "cluster_apply", start)
@@ -283,7 +281,11 @@ impl RunnableSubcommand for ClusterCommand {
                 let client = session.client()?;
                 let reason = client.info(&id)?["reason"].as_str().map(str::to_owned);
                 options.reason = options.reason.or(reason);
-                apply_plan(session, &call, &options, &client.result(&id)?, true, wait_for_approval)
+                let planned = client.result(&id)?;
+                match next_step::wait_for_approval(session, &id, wait_for_approval)? {
+                    Some(_) => apply_plan(session, &call, &options, &planned, true),
+                    None => Ok(CliExitStatus::Unfinished),
+                }
             }
             Below::Apply { sources, options, yes, dry_run, plan: None, wait_for_approval } => {
                 let call = Call::read(&sources, session)?;
