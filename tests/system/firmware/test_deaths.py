@@ -8,7 +8,7 @@ import signal
 
 import pytest
 
-from lab.cluster import PATIENCE
+from lab.cluster import PATIENCE, wait_for
 from lab.flash import LARGE, Flash
 from lab.site import open_site
 
@@ -68,6 +68,10 @@ def standing_at(site, points, via=None):
             flashes[point].start()
         for point, gate in gates.items():
             flashes[point].wait_at(gate)
+    if "answer" in points:
+        # The gate holds only the answer, so a crash could otherwise tear the write behind it.
+        [update] = flashes["answer"].bmc.updates
+        wait_for("the write", lambda: update.stage == "staged")
     return flashes
 
 
