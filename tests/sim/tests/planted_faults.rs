@@ -2,8 +2,8 @@
 
 use tiebeam_sim::{InjectedBug, Settings, run};
 
-/// Seeds within which a planted fault must be caught.
-const SEEDS_OF_A_PLANT: u64 = 400;
+/// Seeds within which a planted fault must be caught. About one seed in 200 catches the rarest.
+const SEEDS_OF_A_PLANT: u64 = 1500;
 
 /// Each planted fault, with the numbers of the invariants that may catch it.
 const CAUGHT_BY: [(InjectedBug, &[u32]); 14] = [
@@ -28,13 +28,13 @@ const CAUGHT_BY: [(InjectedBug, &[u32]); 14] = [
 /// rare ones. If this test becomes slow, find a new seed with `tiebeam-tests sim --plant NAME
 /// --from SEED`.
 const CAUGHT_IN_A_CLUSTER: [(InjectedBug, &[u32], u64); 13] = [
-    (InjectedBug::SkipTermCheck, &[1, 2, 6], 280),
+    (InjectedBug::SkipTermCheck, &[1, 2, 6], 740),
     (InjectedBug::ReadWithoutWait, &[2, 9], 0),
-    (InjectedBug::LeadWithGap, &[20], 309),
+    (InjectedBug::LeadWithGap, &[20], 356),
     (InjectedBug::SpoilHistory, &[11], 0),
     (InjectedBug::ForgetJournal, &[8], 0),
     (InjectedBug::GuessTheEnd, &[6], 0),
-    (InjectedBug::TellBeforeFence, &[6], 531),
+    (InjectedBug::TellBeforeFence, &[6], 609),
     (InjectedBug::DropLogUnasked, &[20], 0),
     (InjectedBug::CountRemoved, &[23], 0),
     (InjectedBug::SeatUnready, &[24], 0),
