@@ -2,8 +2,10 @@
 
 use tiebeam_sim::{InjectedBug, Settings, run};
 
-/// Seeds within which a planted fault must be caught. About one seed in 200 catches the rarest.
-const SEEDS_OF_A_PLANT: u64 = 1500;
+/// Seeds within which a planted fault must be caught.
+const SEEDS_OF_A_PLANT: u64 = 400;
+/// In a cluster, only about one seed in 200 catches the rarest fault.
+const SEEDS_IN_A_CLUSTER: u64 = 1500;
 
 /// Each planted fault, with the numbers of the invariants that may catch it.
 const CAUGHT_BY: [(InjectedBug, &[u32]); 14] = [
@@ -49,7 +51,7 @@ mod long {
     #[test]
     fn every_fault_that_is_planted_in_a_cluster_is_caught_by_its_invariants() {
         for (plant, numbers, from) in CAUGHT_IN_A_CLUSTER {
-            let caught = (from..from + SEEDS_OF_A_PLANT).find_map(|seed| {
+            let caught = (from..from + SEEDS_IN_A_CLUSTER).find_map(|seed| {
                 let settings = Settings { plant: Some(plant), ..Settings::standard(seed) };
                 run(&settings).result.err()
             });
