@@ -176,6 +176,15 @@ def test_a_pipeline_asks_anew_if_its_request_expires_first(rule, admin, change, 
     assert state_of(admin, approved) == "applied"
 
 
+@changes("definition")
+def test_a_named_plan_waits_for_its_own_approval(rule, admin, change):
+    earlier = change.request()
+    named = re.search(r"--plan (\S+)", change.run("--dry-run"))[1]
+    grant(rule.lea, earlier)
+    change.run(f"--plan {named} --wait-for-approval 1s", 5)
+    assert state_of(admin, earlier) == "approved" and change.value() == change.before
+
+
 def test_a_new_secret_needs_two_approvals_and_is_never_in_clear(cluster, rule, admin):
     path, secret, shell = new_value()["path"], "canary-of-a-new-secret", shell_of(cluster)
     line = f"config set {path} {secret} --secret"
