@@ -2,7 +2,7 @@
 //!
 //! The body is text from outside. The query says what runs, and an alert chooses only the device.
 
-use super::post_routes::{is_device_name, start_task};
+use super::post_routes::{is_device_name, start, start_task};
 use super::routes::{ApiRouteAction, ApiV1Route, ParsedApiQueryString};
 use super::{ApiHttpError, run_unrecorded_read_job};
 use crate::http_response::{self, HttpResponse};
@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_proto::limits::{BODY_BYTES_MAX, NESTING_MAX};
 use tiebeam_proto::time::Time;
-use tiebeam_proto::{ErrorCode, Params, RpcError, canonical};
+use tiebeam_proto::{ErrorCode, RpcError, canonical};
 
 pub(super) const PARAMETERS: [(&str, &str); 6] = [
     ("rule", "start what this advice rule recommends for the device now"),
@@ -168,10 +168,7 @@ impl<'a> Trigger<'a> {
         row: &Value,
         served: &mut BTreeSet<String>,
     ) -> Result<Value, NoJob> {
-        let mut options = self.call_options(alert)?;
-        let start = |job: Value, options| {
-            context.dispatch_rpc_call("job_start", Params::Positional(vec![job, options]))
-        };
+        let options = self.call_options(alert)?;
         let started = match self.action {
             Action::Task(task) => {
                 start_task(context, alert.device(self.label)?, task, options).await
@@ -182,14 +179,13 @@ impl<'a> Trigger<'a> {
                     RpcError::invalid("job", "no plug-in has this job").hint("see plugin_list");
                 return Err(ApiHttpError(StatusCode::NOT_FOUND, error).into());
             }
-            Action::Job(job) => start(job.into(), options).await,
+            Action::Job(job) => start(context, json!({"job": job}), options).await,
             Action::Rule(_) => {
                 let call = advised_call(row)?;
                 if !served.insert(row["device"].to_string()) {
                     return Err(NoJob::Skipped("another alert names the same device".to_owned()));
                 }
-                options["params"] = call["params"].clone();
-                start(call["job"].clone(), options).await
+                start(context, call.clone(), options).await
             }
         };
         started.map_err(|error| match (error.code, error.field.as_deref()) {

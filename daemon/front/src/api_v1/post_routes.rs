@@ -70,7 +70,7 @@ pub(super) fn is_device_name(text: &str) -> bool {
 }
 
 /// `options` are those of `job_start`. The call's parameters are added to theirs.
-async fn start(
+pub(super) async fn start(
     context: &DispatchContext,
     mut call: Value,
     mut options: Value,
