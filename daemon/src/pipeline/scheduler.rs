@@ -194,8 +194,7 @@ async fn run_job_function_to_plan(
     let facts = JobExecutionIdentity {
         live: Some(RunningJobHandle { sequence: job.sequence, id, given_up }),
         reason: job.record.reason.clone(),
-        is_follow_up: job.record.request.is_internal() && job.record.mode != Mode::Scheduled,
-        ..JobExecutionIdentity::new(nonce, &job.record.request)
+        ..JobExecutionIdentity::new(nonce, &job.record.request, job.record.mode == Mode::Scheduled)
     };
     let (user, dry_run) = (&job.record.user, job.record.mode == Mode::DryRun);
     let function = async {

@@ -202,10 +202,9 @@ async fn run_single_entry_job(
         let plan = match attempts.replans_exhausted_result(state.revision) {
             Some(ended) => ended,
             None => {
-                let mut facts = JobExecutionIdentity::new(call.nonce.clone(), &call.request);
+                let (nonce, is_run) = (call.nonce.clone(), call.controls.scheduled.is_some());
+                let mut facts = JobExecutionIdentity::new(nonce, &call.request, is_run);
                 facts.reason.clone_from(&call.kwargs.reason);
-                facts.is_follow_up =
-                    call.request.is_internal() && call.controls.scheduled.is_none();
                 let view = state.clone();
                 let dry_run = call.kwargs.dry_run;
                 job_function_runner::run_job_function(

@@ -38,7 +38,7 @@ pub async fn run_unrecorded_read(
     (job.declaration.state_check)(&state, calling_user_and_time(engine, &user), &params)?;
     let facts = JobExecutionIdentity {
         is_unrecorded: kwargs.dry_run,
-        ..JobExecutionIdentity::new(nonce, &request)
+        ..JobExecutionIdentity::new(nonce, &request, false)
     };
     let plan = job_function_runner::run_job_function(
         engine,

@@ -56,6 +56,7 @@ impl JobExecutionIdentity {
     pub fn new(
         nonce: String,
         request: &tiebeam_proto::record::RequestFacts,
+        is_run_of_schedule: bool,
     ) -> JobExecutionIdentity {
         let has_api_token = tiebeam_core::access::api_tokens::is_behind(request);
         let admission_warning =
@@ -63,7 +64,7 @@ impl JobExecutionIdentity {
         JobExecutionIdentity {
             has_api_token,
             is_unrecorded: false,
-            is_follow_up: false,
+            is_follow_up: request.is_internal() && !is_run_of_schedule,
             admission_warning,
             exemption: Exemption::read(&request.headers),
             reason: None,
