@@ -103,10 +103,9 @@ pub(super) fn check_not_frozen(
     let changes =
         plan.and_then(|it| Vec::<Change>::deserialize(&it["diff"]).ok()).unwrap_or_default();
     let subjects = [Subject::Job(call.declaration.name), Subject::Changes(&changes)];
-    let mut hits = subjects.into_iter().flat_map(|it| freezes::hits(state, it, call.submitted));
-    match hits.find(|hit| hit.override_for(state, &call.user, call.submitted).is_none()) {
+    match freezes::refusal(state, &subjects, &call.user, call.submitted) {
         None => Ok(()),
-        Some(hit) => Err(RpcError::new(ErrorCode::Forbidden, hit.message()).hint(format!(
+        Some(why) => Err(RpcError::new(ErrorCode::Forbidden, why).hint(format!(
             "the approval of {id} stays: apply it after the freeze, or with an override"
         ))),
     }

@@ -6,7 +6,7 @@ use super::action::action_params::DeviceActionParams;
 use super::action::restart_limit_reason;
 use super::probe_requests;
 use crate::Run;
-use crate::shared::freezes::{self, Hit, Subject};
+use crate::shared::freezes::{self, Subject};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::State;
@@ -202,9 +202,7 @@ impl<'a> DeviceRemediationAdviser<'a> {
     }
 
     fn freeze_of(&self, job: &str) -> Option<String> {
-        let (user, now) = (self.caller.user, self.caller.now.wall);
-        let hits = freezes::hits(self.state, Subject::Job(job), now);
-        hits.iter().find(|hit| hit.override_for(self.state, user, now).is_none()).map(Hit::message)
+        freezes::refusal(self.state, &[Subject::Job(job)], self.caller.user, self.caller.now.wall)
     }
 
     fn past_action_to_json(&self, act: &PastDeviceAction) -> Value {

@@ -5,9 +5,11 @@
 //! adds nothing to the job's reads or locks.
 
 use crate::{JobError, Run};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use tiebeam_core::State;
 use tiebeam_core::access::user_name_reuse::account_creation_revision;
+use tiebeam_core::config::tree::TreeNode;
 use tiebeam_core::freezes::{Freeze, OUTPUT_KEY, SECTION};
 use tiebeam_core::job::declaration::Declaration;
 use tiebeam_proto::path::{covers, overlap, unescape};
@@ -26,21 +28,21 @@ pub enum Subject<'a> {
 }
 
 /// A freeze, and the job or path that it forbids.
-pub struct Hit {
+struct Hit {
     name: String,
     freeze: Freeze,
     what: String,
 }
 
 impl Hit {
-    pub fn message(&self) -> String {
+    fn message(&self) -> String {
         let Hit { name, freeze: Freeze { by, reason, until, .. }, what } = self;
         let until = until.to_rfc3339()[..16].replace('T', " ");
         format!("{by} has frozen {what} until {until} UTC ({name}, {reason:?})")
     }
 
     /// The job that lets this user pass.
-    pub fn override_for(&self, state: &State, user: &str, time: Time) -> Option<&str> {
+    fn override_for(&self, state: &State, user: &str, time: Time) -> Option<&str> {
         let account = account_creation_revision(&state.config, user);
         let mut overrides = self.freeze.overrides.iter();
         let own = overrides.find(|it| it.user == user && Some(it.account) == account)?;
@@ -62,7 +64,7 @@ fn changed_path(change: &Change, frozen: &str) -> Option<String> {
 
 /// The freezes that forbid the subject at this time. Every change asks this, so an entry is parsed
 /// only after its list has matched.
-pub fn hits(state: &State, subject: Subject<'_>, time: Time) -> Vec<Hit> {
+fn hits(state: &State, subject: Subject<'_>, time: Time) -> Vec<Hit> {
     let (field, changes) = match subject {
         Subject::Job(_) => ("jobs", &[][..]),
         Subject::Changes(changes) => ("paths", changes),
@@ -83,6 +85,13 @@ pub fn hits(state: &State, subject: Subject<'_>, time: Time) -> Vec<Hit> {
     hits.collect()
 }
 
+/// The message of the first freeze that forbids one of the subjects, and that the user has not
+/// overridden.
+pub fn refusal(state: &State, subjects: &[Subject<'_>], user: &str, time: Time) -> Option<String> {
+    let mut hits = subjects.iter().flat_map(|subject| hits(state, *subject, time));
+    hits.find(|hit| hit.override_for(state, user, time).is_none()).map(|hit| hit.message())
+}
+
 /// Runs before the job's function.
 pub(crate) fn check_job(job: &Declaration, run: &Run, dry_run: bool) -> Result<(), JobError> {
     if !applies(job, run) {
@@ -99,10 +108,20 @@ pub(crate) fn check_changes(job: &Declaration, run: &Run, dry_run: bool) -> Resu
     decide(job, run, Subject::Changes(&run.config_changes()), dry_run)
 }
 
+/// A freeze stays stored after its end, and must then not make each change compute its diff.
 fn applies(job: &Declaration, run: &Run) -> bool {
+    let has_not_ended = |entry: &TreeNode| {
+        let until = entry.leaf_child_value("until").and_then(|it| Time::deserialize(it).ok());
+        until.is_some_and(|until| start_time(run) < until)
+    };
     job.kind != Kind::Read
         && !run.is_follow_up
-        && run.state().config.children(&[SECTION]).next().is_some()
+        && run.state().config.children(&[SECTION]).any(|(_, entry)| has_not_ended(entry))
+}
+
+fn start_time(run: &Run) -> Time {
+    let scheduled = run.environment().own_job().and_then(|job| job.record.stages.scheduled);
+    scheduled.unwrap_or_else(|| run.clock().now())
 }
 
 pub fn is_way_back(job: &Declaration) -> bool {
@@ -116,8 +135,7 @@ fn decide(
     dry_run: bool,
 ) -> Result<(), JobError> {
     let state = run.state();
-    let begun = run.environment().own_job().and_then(|job| job.record.stages.scheduled);
-    let begun = begun.unwrap_or_else(|| run.clock().now());
+    let begun = start_time(run);
     let mut warnings = Vec::new();
     for hit in hits(&state, subject, begun) {
         let Hit { name, freeze, what } = &hit;
