@@ -1,12 +1,15 @@
 """The grown cluster of the benchmarks: 300 services, and 100 running jobs."""
 
+import getpass
+
 from lab.cluster import wait_for
 from lab.records import wait_for_record
 
 SERVICES = 300
 JOBS = 100
 SCHEMA = {"properties": {"password": {"secret": True}}}
-SLEEP = {"argv": ["/bin/sleep", "3000"], "user": "nobody", "timeout_s": 3000}
+SETTINGS = {"exec.enabled": True, "exec.allow": "/bin/sleep", "exec.users": getpass.getuser()}
+SLEEP = {"argv": ["/bin/sleep", "3000"], "user": getpass.getuser(), "timeout_s": 3000}
 
 
 def add_services(cluster, count=SERVICES):
@@ -32,7 +35,12 @@ def start_jobs(cluster, count=JOBS):
         wait_for("the job runs", lambda: cluster.client.info(jobs[-1])["stage"] != "submitted")
         change = cluster.client.config_set("app/s0/key00", number)
     wait_for_record(cluster, change.job_id)
+    assert_running(cluster, jobs)
     return jobs
+
+
+def assert_running(cluster, jobs):
+    assert {cluster.client.info(job)["stage"] for job in jobs} == {"scheduled"}
 
 
 def grow(cluster):
@@ -46,8 +54,9 @@ def take_snapshot(cluster, node):
     def newest():
         return max((node.data / "snapshots").glob("snap-" + "[0-9]" * 20))
 
-    facts = cluster.client.exec("node_info", {"nid": "all"}, volatile=True).output
-    applied, rounds = facts[str(node.id)]["applied_index"], iter(range(10**6))
+    nodes = cluster.client.exec("node_info", {"nid": "all"}, volatile=True).output
+    print(nodes)
+    applied, rounds = max(it.get("applied_index", 0) for it in nodes.values()), iter(range(10**6))
 
     def is_taken():
         cluster.client.config_set("app/ballast", f"{next(rounds):060000}")

@@ -5,7 +5,7 @@ from statistics import median
 
 import pytest
 
-from limits.grown import add_services, grow, start_jobs, take_snapshot
+from limits.grown import SETTINGS, add_services, assert_running, grow, start_jobs, take_snapshot
 from limits.load import peak_mb, wait_idle
 from waiting.test_speed import cpu_ms
 
@@ -14,7 +14,7 @@ CHANGES = 400
 
 
 def test_a_change(make_cluster):
-    empty, grown = make_cluster(), make_cluster()
+    empty, grown = make_cluster(settings=SETTINGS), make_cluster(settings=SETTINGS)
     add_services(empty, 1)
     grow(grown)
     costs = {empty: [], grown: []}
@@ -31,7 +31,7 @@ def test_a_change(make_cluster):
 
 
 def test_a_start(make_cluster):
-    cluster = make_cluster()
+    cluster = make_cluster(settings=SETTINGS)
     [node] = cluster.nodes
 
     def restart():
@@ -43,7 +43,9 @@ def test_a_start(make_cluster):
 
     add_services(cluster)
     without = restart()
-    start_jobs(cluster)
+    jobs = start_jobs(cluster)
+    with_jobs = restart()
+    assert_running(cluster, jobs)
     print()
-    for what, old, new in zip(["a start's memory", "a snapshot"], without, restart(), strict=True):
+    for what, old, new in zip(["a start's memory", "a snapshot"], without, with_jobs, strict=True):
         print(f"{what}: {new:.1f} MB with the jobs, {old:.1f} MB without: {new / old:.2f}")

@@ -1,10 +1,12 @@
 """An upgrade from the last release while jobs run that began at different revisions."""
 
+import time
+
 import pytest
 
 from lab.cluster import Cluster, program, wait_for
 from lab.neighbour import printed_by
-from limits.grown import add_services, start_jobs, take_snapshot
+from limits.grown import SETTINGS, add_services, assert_running, start_jobs, take_snapshot
 
 pytestmark = [pytest.mark.long, pytest.mark.released]
 
@@ -15,7 +17,7 @@ def assert_equal_digests(cluster):
     def digest(node, *flags):
         return printed_by(node.program, "check", "--data", node.data, "--digest", *flags)
 
-    last = cluster.client.config_set("app/last", 1)
+    last = cluster.client.config_set("app/last", time.time_ns() // 1000)
     cluster.output("config_wait", revision=last.revision)
     for node in cluster.nodes:
         node.kill9()
@@ -28,7 +30,7 @@ def assert_equal_digests(cluster):
 
 
 def test_an_old_snapshot_opens_and_both_versions_agree(older, tmp_path):
-    cluster = Cluster(tmp_path, 3)
+    cluster = Cluster(tmp_path, 3, SETTINGS)
     for node in cluster.nodes:
         node.program = older
     first, *others = cluster.nodes
@@ -41,15 +43,15 @@ def test_an_old_snapshot_opens_and_both_versions_agree(older, tmp_path):
     with cluster:
         add_services(cluster, 20)
         jobs = start_jobs(cluster, 9)
-        whole = take_snapshot(cluster, first).read_bytes()
-        assert whole.count(b'"app/s19":') > len(jobs)
+        old_size = take_snapshot(cluster, first).stat().st_size
         upgrade(first)
+        assert_running(cluster, jobs)
         assert_equal_digests(cluster)
 
         for node in others:
             upgrade(node)
         wait_for("the new level", lambda: cluster.output("cluster_info")["feature_level"] > 22)
-        assert take_snapshot(cluster, first).read_bytes().count(b'"app/s19":') == 1
+        assert take_snapshot(cluster, first).stat().st_size < old_size / 2
         assert_equal_digests(cluster)
         for job in jobs:
             cluster.client.cancel(job)

@@ -28,7 +28,7 @@ from lab.cluster import PASSWORD, PATIENCE, PORT, Cluster, need, own_address
 from lab.neighbour import certificate, printed_by, serving
 from lab.servers import SILENT_S, tried
 from lab.watchers import POLL_S, Service, digests
-from limits.grown import SCHEMA, grow
+from limits.grown import SCHEMA, SETTINGS, grow
 from limits.load import cpu_s
 from values.http2 import Connection, tls_context, varint
 
@@ -57,7 +57,7 @@ class Tiebeam:
     reports = 0
 
     def __init__(self, stack, folder):
-        self.cluster = stack.enter_context(Cluster(folder, 3))
+        self.cluster = stack.enter_context(Cluster(folder, 3, SETTINGS))
         self.nodes = self.cluster.nodes
         self._hosts = itertools.count()
         self._tls = tls_context(self.cluster.ca_file)
