@@ -34,7 +34,7 @@ fn declarations() -> impl Iterator<Item = &'static Declaration> {
 }
 
 /// Escapes the characters that Markdown would read as markup, except within backticks.
-fn escape(text: &str) -> String {
+pub(super) fn escape(text: &str) -> String {
     let escape_prose = |(index, piece): (usize, &str)| match index % 2 {
         0 => piece.replace('*', "\\*").replace('<', "\\<"),
         _ => piece.to_owned(),
@@ -139,14 +139,18 @@ fn page() -> String {
     text
 }
 
+pub(super) fn assert_is_current(page: &str, generated: &str) {
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(page);
+    if std::env::var_os("UPDATE_GOLDEN").is_some() {
+        std::fs::write(&file, generated).expect("the page is written");
+    }
+    let is_current = tiebeam_tests::node::read(&file) == generated;
+    assert!(is_current, "{page} is outdated: run this test with UPDATE_GOLDEN=1");
+}
+
 #[test]
 fn the_page_is_current() {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(PAGE);
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        std::fs::write(&file, page()).expect("the page is written");
-    }
-    let is_current = tiebeam_tests::node::read(&file) == page();
-    assert!(is_current, "{PAGE} is outdated: run this test with UPDATE_GOLDEN=1");
+    assert_is_current(PAGE, &page());
 }
 
 #[test]

@@ -3,5 +3,6 @@
 mod docs;
 mod job_reference;
 mod released;
+mod settings_reference;
 mod tidy;
 mod version;
