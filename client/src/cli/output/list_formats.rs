@@ -158,9 +158,18 @@ impl TabularOutput {
         let rest = rest.filter(|(_, value)| screen.terminal && !cell_text(value).is_empty());
         table
             + &String::from_iter(rest.map(|(key, value)| {
-                screen.escape_to_single_line(&format!("{key}: {}", cell_text(value))).into_owned()
-                    + "\n"
+                let text = self.apply_command().filter(|_| key == "next");
+                let text = text.unwrap_or_else(|| cell_text(value));
+                screen.escape_to_single_line(&format!("{key}: {text}")).into_owned() + "\n"
             }))
+    }
+
+    /// A terminal names the same command for a firmware plan as for any other plan. The job's own
+    /// `next` has a spelling that every release knows.
+    fn apply_command(&self) -> Option<String> {
+        let plan = self.rest.get("plan")?.as_str()?;
+        let ready = self.rest.get("counts")?["ready"].as_u64()?;
+        (ready > 0).then(|| format!("tiebeam apply {plan}"))
     }
 
     fn render_csv(&self, screen: &OutputSettings) -> String {
