@@ -9,6 +9,7 @@ use std::process::Command;
 use tiebeam_tests::program::{self, ProgramOutput, profile_folder};
 
 const README: &str = "README.md";
+const API: &str = "daemon/docs/api.md";
 const CONCEPTS: &str = "daemon/docs/concepts.md";
 const TUTORIAL: &str = "daemon/docs/tutorial.md";
 
@@ -108,7 +109,7 @@ fn readme_manual_setup_serves_the_python_example() {
     let password = made.lines().find_map(|line| line.strip_prefix("password: "));
     let password = password.and_then(|rest| rest.split(' ').next()).expect("it is printed once");
     let python =
-        own(&find_code_block(TUTORIAL, "python", "xmlrpc.client")).replace("PASSWORD", password);
+        own(&find_code_block(API, "python", "xmlrpc.client")).replace("PASSWORD", password);
     let script = format!(
         "{run} 2>/dev/null & node=$!\ntrap 'kill $node; wait $node || true' EXIT\n\
          for n in $(seq 600); do [ -S {place}/tiebeam.sock ] && break; sleep 0.1; done\n\
