@@ -298,8 +298,9 @@ fn documented_metrics_match_exported_metrics() {
     let samples = text.lines().filter(|line| line.starts_with("tiebeam_"));
     let shown: BTreeSet<String> =
         samples.filter_map(|line| line.split(['{', ' ']).next()).map(str::to_owned).collect();
-    let written = table(&read(MONITORING), "metric").into_iter();
-    let written: BTreeSet<String> = written.filter_map(|row| row.into_iter().next()).collect();
+    let rows = table(&read(MONITORING), "metric");
+    let written =
+        BTreeSet::from_iter(rows.iter().flat_map(|row| row[0].split(", ").map(str::to_owned)));
     assert_eq!(written, shown, "left: {MONITORING}, right: /metrics");
 }
 
