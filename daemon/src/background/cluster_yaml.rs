@@ -27,8 +27,9 @@ use tiebeamd_store::{durable_file, pacing};
 const PUBLISH_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// A large file is published less often, to spare the disk: a second for each MB, up to this pause.
 const SIZE_PAUSE_MAX: Duration = Duration::from_secs(2);
-/// A larger map is rendered and cached key by key.
-const FRAGMENT_BYTES_MAX: usize = 4096;
+/// A larger map is rendered and cached key by key. Each publication visits every fragment, so a
+/// service of ordinary size must be only one.
+const FRAGMENT_BYTES_MAX: usize = 32 << 10;
 /// The interval for comparing the file with the published content.
 const COMPARE_EVERY: Duration = Duration::from_secs(20);
 /// Number of published revisions, and of edited files, that are retained.
@@ -109,18 +110,20 @@ pub fn render_cluster_yaml(state: &State) -> String {
 
 fn render_file_with_cache(state: &State, cache: &mut ConfigYamlRenderCache) -> String {
     let revision = state.revision;
-    let body = state
+    let mut text = state
         .config
         .root()
         .as_map()
         .map_or_else(String::new, |root| render_config_body(root, cache));
-    let checksum = hex(&sha256(&[body.as_bytes()]));
+    let checksum = hex(&sha256(&[text.as_bytes()]));
     let root = hex(&state.config.hash());
-    format!(
+    let header = format!(
         "# The configuration of cluster {}, published by tiebeamd: do not edit, use its jobs.\n\
-         # revision: {revision}\n# root: sha256:{root}\n# checksum: sha256:{checksum}\n{body}",
+         # revision: {revision}\n# root: sha256:{root}\n# checksum: sha256:{checksum}\n",
         state.cluster.name
-    )
+    );
+    text.insert_str(0, &header);
+    text
 }
 
 fn write_revision_files(
@@ -415,8 +418,9 @@ mod tests {
         use serde_json::json;
         use tiebeam_core::config::{path::path, tree::ConfigTree};
         let host = json!({"motd": " a\n\nb\n", "ports": [1, {"a": []}], "none": {}});
-        let hosts = Value::from_iter((0..200).map(|n| (format!("h {n}: x"), host.clone())));
-        let flat = Value::from_iter((0..900).map(|n| (n.to_string(), n)));
+        let hosts = Value::from_iter((0..900).map(|n| (format!("h {n}: x"), host.clone())));
+        let flat = Value::from_iter((0..4000).map(|n| (n.to_string(), n)));
+        assert!([&hosts, &flat].iter().all(|it| it.to_string().len() > FRAGMENT_BYTES_MAX));
         let mut tree = ConfigTree::new();
         let mut cache = ConfigYamlRenderCache::default();
         for value in [json!({"a": hosts, "k".repeat(200): hosts}), hosts, flat, host] {
