@@ -9,6 +9,9 @@ use crate::cli::output::cli_error::CliError;
 use crate::job_description::{JobDescription, Parameter};
 use serde_json::{Map, Value, json};
 
+/// These jobs take paths that do not exist yet, so they would accept a joined list as one odd path.
+const PATH_LISTS: [(&str, &str); 2] = [("config_schema_set", "secrets"), ("permit_issue", "paths")];
+
 /// Keeps scalars as the user spelled them wherever the job expects strings inside a list or map.
 /// Returns warnings for ambiguous words whose type is not declared.
 pub fn preserve_declared_strings(
@@ -62,9 +65,17 @@ pub fn coerce_params(given: CliJobParamsByName, job: &JobDescription) -> Result<
             Some(declared) => coerce_value(given, declared, &name)?,
             None => given.into_value(&name)?,
         };
-        params.insert(name, value);
+        let is_path_list = PATH_LISTS.contains(&(&job.name, &name));
+        let paths = value.as_str().filter(|_| is_path_list).and_then(split_paths);
+        params.insert(name, paths.unwrap_or(value));
     }
     Ok(Value::Object(params))
+}
+
+/// Reads `app/a,app/b` as two paths. A key may contain a comma, so each piece must be a path.
+fn split_paths(text: &str) -> Option<Value> {
+    let pieces = Vec::from_iter(text.split(',').map(str::trim));
+    (pieces.len() > 1 && pieces.iter().all(|it| it.starts_with("app/"))).then(|| pieces.into())
 }
 
 fn coerce_value(
@@ -232,6 +243,21 @@ mod tests {
         ] {
             let mut given = parse_inline_params(&[format!("{name}:"), word.to_owned()]).unwrap();
             assert_eq!(preserve_declared_strings(&mut given, &job).len(), warnings, "{word}");
+            assert_eq!(coerce_params(given, &job).unwrap()[name], sent, "{word}");
+        }
+    }
+
+    #[test]
+    fn paths_may_be_separated_by_commas() {
+        for (job, name, word, sent) in [
+            ("config_schema_set", "secrets", "app/a,app/b/c", json!(["app/a", "app/b/c"])),
+            ("permit_issue", "paths", "app/a, app/b", json!(["app/a", "app/b"])),
+            ("permit_issue", "paths", "app/a,b", json!("app/a,b")),
+            ("permit_issue", "paths", "['app/a,app/b']", json!(["app/a,app/b"])),
+            ("wiki_sync", "paths", "app/a,app/b", json!("app/a,app/b")),
+        ] {
+            let given = parse_inline_params(&[format!("{name}:"), word.to_owned()]).unwrap();
+            let job = JobDescription { name: job.to_owned(), ..JobDescription::default() };
             assert_eq!(coerce_params(given, &job).unwrap()[name], sent, "{word}");
         }
     }
