@@ -52,6 +52,7 @@ use tiebeam_proto::timeline::rows::RowKind;
 /// The tolerance for a `since` parameter that lies in the future, because the caller's clock may be
 /// ahead.
 const CLOCK_SKEW_US: i64 = 60_000_000;
+const LOG_HINT: &str = " With a permit, `tiebeam config log` lists the changes of others.";
 
 /// Like [`explain`], for the released subjects.
 ///
@@ -103,7 +104,7 @@ pub fn explain(
     let counts = dated(&report.summary_sentence(has_running, lacks_master));
     if !question.sees_all && !is(&kinds::JOB) {
         let none = (about.is_some() && report.tally.is_empty() && !has_running)
-            .then(|| dated("None concerns it."));
+            .then(|| dated("None concerns it.") + if is(&kinds::PATH) { LOG_HINT } else { "" });
         sentences.insert(0, format!("You see only your own jobs. {}", none.unwrap_or(counts)));
     } else if report.needs_counts && (about.is_none() || report.tally.sentence().is_some()) {
         sentences.push(counts);
