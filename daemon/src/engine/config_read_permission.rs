@@ -3,8 +3,11 @@
 
 use super::Engine;
 use serde_json::json;
+use tiebeam_core::access::permits::Permit;
 use tiebeam_core::job::declaration::{Caller, Params};
+use tiebeam_core::replicated_state::MatchedAccessRule;
 use tiebeam_core::{ConfigPath, State};
+use tiebeam_proto::path::covers;
 use tiebeam_proto::{ErrorCode, RpcError};
 
 /// Applies the permission check of the job `config_get` to `path`.
@@ -17,27 +20,50 @@ pub fn authorize_config_read(
     path: &ConfigPath,
     reveal: bool,
 ) -> Result<(), RpcError> {
-    authorize_config_read_at(engine, &engine.applied.state(), user, path, reveal)
+    authorize(engine, &engine.applied.state(), user, path, reveal).map(drop)
 }
 
-/// # Errors
-/// As [`authorize_config_read`], by the rights in `state`.
-pub fn authorize_config_read_at(
+/// The first of `paths` that the user may not read, by the rights in `state`. A watcher asks this
+/// twice for each change, so a permit that has allowed one path is not looked up again for another.
+pub fn first_denial<'a>(
     engine: &Engine,
     state: &State,
     user: &str,
+    paths: impl IntoIterator<Item = &'a ConfigPath>,
+) -> Option<(&'a ConfigPath, RpcError)> {
+    let mut readable: &[String] = &[];
+    for path in paths {
+        if !readable.iter().any(|own| covers(own, path.as_str())) {
+            match authorize(engine, state, user, path, false) {
+                Ok(permit) => readable = permit.map_or(&[], |permit| &permit.paths),
+                Err(error) => return Some((path, error)),
+            }
+        }
+    }
+    None
+}
+
+/// Returns the permit that allows the read, if the user needs one.
+fn authorize<'a>(
+    engine: &Engine,
+    state: &'a State,
+    user: &str,
     path: &ConfigPath,
     reveal: bool,
-) -> Result<(), RpcError> {
+) -> Result<Option<&'a Permit>, RpcError> {
     let forbidden = |why: String| RpcError::new(ErrorCode::Forbidden, why).field("path");
     let job = tiebeam_jobs::find_job("config_get").ok_or_else(|| forbidden(String::new()))?;
     let params = [("path", json!(path.as_str())), ("reveal", json!(reveal))];
     let params = Params::from_iter(params.map(|(name, value)| (name.to_owned(), value)));
     let caller = Caller { user, now: engine.now_for_expiry() };
     let needs = tiebeam_jobs::rights_with_permit_scope(state, caller, &job.declaration, &params);
-    state.authorize(user, &needs).map(drop).map_err(|denied| {
-        denial(state, caller, job.declaration.name, &denied.to_string()).field("path")
-    })
+    match state.authorize(user, &needs) {
+        Ok(MatchedAccessRule::Permit(id)) => Ok(state.permits.issued.get(&id)),
+        Ok(_) => Ok(None),
+        Err(why) => {
+            Err(denial(state, caller, job.declaration.name, &why.to_string()).field("path"))
+        }
+    }
 }
 
 /// The error names the job, because one command may run several.

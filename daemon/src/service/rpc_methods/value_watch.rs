@@ -4,7 +4,7 @@
 use super::{caller_name, isolated_error, revocation};
 use crate::background::isolation;
 use crate::engine::Engine;
-use crate::engine::config_read_permission::authorize_config_read_at;
+use crate::engine::config_read_permission::first_denial;
 use crate::engine::event_subscriptions::{SubscriptionFilter, format_cursor};
 use crate::engine::value_digests::{Encoded, Form};
 use crate::pipeline::environment::JobExecutionIdentity;
@@ -88,10 +88,8 @@ impl Watch<'_> {
     }
 
     fn first_denial(&self, state: &State) -> Option<(&ConfigPath, RpcError)> {
-        let user = caller_name(self.call);
-        let denial = self.paths.iter().find_map(|(path, _)| {
-            Some((path, authorize_config_read_at(self.engine, state, user, path, false).err()?))
-        });
+        let paths = self.paths.iter().map(|(path, _)| path);
+        let denial = first_denial(self.engine, state, caller_name(self.call), paths);
         if denial.is_none() {
             (self.on_allowed)();
         }
