@@ -12,6 +12,8 @@ use crate::engine::Engine;
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -98,7 +100,9 @@ fn render_config_body(root: &MapNode, cache: &mut ConfigYamlRenderCache) -> Stri
     if root.is_empty() {
         return "{}\n".to_owned();
     }
-    let mut body = String::new();
+    // Each buffer that is outgrown would be copied, and cost fresh pages.
+    let mut body =
+        String::with_capacity(2 * root.iter().map(|(_, it)| it.size_bytes()).sum::<usize>());
     cache.render_map(root, "", &mut body);
     body
 }
@@ -263,9 +267,9 @@ async fn publish_cluster_yaml(
     cache: &Arc<Mutex<ConfigYamlRenderCache>>,
 ) -> Duration {
     // If somebody has edited `cluster.yaml` by hand, save the edited file before it is overwritten.
-    let is_own = |file: &[u8]| last.as_ref().is_some_and(|(_, text)| file == text.as_bytes());
-    if std::fs::read(folder.join(FILE))
-        .is_ok_and(|file| !is_own(&file) && is_manually_edited(&file))
+    let file = folder.join(FILE);
+    if !last.as_ref().is_some_and(|(_, text)| has_content(&file, text))
+        && std::fs::read(&file).is_ok_and(|bytes| is_manually_edited(&bytes))
     {
         let (revision, text) =
             last.clone().unwrap_or_else(|| (state.revision, render_cluster_yaml(&state)));
@@ -293,6 +297,17 @@ async fn publish_cluster_yaml(
     pause
 }
 
+/// Compares piece by piece, because a buffer for the whole file would cost more than its reading.
+fn has_content(file: &Path, text: &str) -> bool {
+    let Ok(mut file) = File::open(file) else { return false };
+    let mut buffer = [0; 32 << 10];
+    file.metadata().is_ok_and(|about| about.len() == text.len() as u64)
+        && text.as_bytes().chunks(buffer.len()).all(|expected| {
+            let piece = &mut buffer[..expected.len()];
+            file.read_exact(piece).is_ok() && piece == expected
+        })
+}
+
 /// Whether a published file was edited, which is the case if the checksum in its header does not
 /// match its body.
 fn is_manually_edited(file: &[u8]) -> bool {
@@ -306,8 +321,7 @@ fn is_manually_edited(file: &[u8]) -> bool {
 
 fn restore_file_if_edited(engine: &Arc<Engine>, folder: &Path, published: &str) {
     let file = folder.join(FILE);
-    let same = std::fs::read(&file).is_ok_and(|bytes| bytes == published.as_bytes());
-    if same {
+    if has_content(&file, published) {
         return;
     }
     back_up_manual_edit(engine, folder, engine.published.revision(), published);
@@ -373,6 +387,18 @@ mod tests {
         assert!(is_manually_edited(b"") && is_manually_edited(b"a: 1\n"));
         let latin_1 = [published.as_bytes(), b"caf\xe9: 1\n"].concat();
         assert!(is_manually_edited(&latin_1), "an editor need not write UTF-8");
+    }
+
+    #[test]
+    fn any_difference_of_a_large_file_is_found() {
+        let folder = ScratchFolder::new();
+        let (file, text) = (folder.path().join(FILE), "a: 1\n".repeat(20_000));
+        assert!(!has_content(&file, &text));
+        std::fs::write(&file, &text).unwrap();
+        assert!(has_content(&file, &text));
+        for other in [format!("{text}\n"), text[1..].to_owned(), format!("{}!", &text[..99_999])] {
+            assert!(!has_content(&file, &other));
+        }
     }
 
     #[test]
