@@ -11,7 +11,6 @@ SCHEMA = {"properties": {"password": {"secret": True}}}
 SETTINGS = {"exec.enabled": True, "exec.allow": "/bin/sleep", "exec.users": getpass.getuser()}
 SLEEP = {"argv": ["/bin/sleep", "3000"], "user": getpass.getuser(), "timeout_s": 3000}
 
-
 def add_services(cluster, count=SERVICES):
     """Each has 100 values in 5 KB, a schema, a secret, and permits for its servers and its team."""
     for number in range(count):
@@ -25,28 +24,24 @@ def add_services(cluster, count=SERVICES):
         for holder, job in ((name, "config_get"), (f"group:{name}", "config_set")):
             cluster.output("permit_issue", to=holder, may=[job], paths=[path])
 
-
 def start_jobs(cluster, count=JOBS):
     """Starts commands that only sleep, each at another revision, and returns their jobs."""
     jobs = []
     for number in range(count):
         node = cluster.nodes[number % len(cluster.nodes)]
         jobs.append(cluster.start("command_run", SLEEP, nodes=[node.id]))
-        wait_for("the job runs", lambda: cluster.client.info(jobs[-1])["stage"] != "submitted")
+        wait_for("the job runs", lambda: cluster.client.info(jobs[-1])["stage"] == "executed")
         change = cluster.client.config_set("app/s0/key00", number)
     wait_for_record(cluster, change.job_id)
     assert_running(cluster, jobs)
     return jobs
 
-
 def assert_running(cluster, jobs):
-    assert {cluster.client.info(job)["stage"] for job in jobs} == {"scheduled"}
-
+    assert {cluster.client.info(job)["stage"] for job in jobs} == {"executed"}
 
 def grow(cluster):
     add_services(cluster)
     start_jobs(cluster)
-
 
 def take_snapshot(cluster, node):
     """Changes one value until the node has a snapshot of its present State. Returns that file."""
@@ -54,9 +49,8 @@ def take_snapshot(cluster, node):
     def newest():
         return max((node.data / "snapshots").glob("snap-" + "[0-9]" * 20))
 
-    nodes = cluster.client.exec("node_info", {"nid": "all"}, volatile=True).output
-    print(nodes)
-    applied, rounds = max(it.get("applied_index", 0) for it in nodes.values()), iter(range(10**6))
+    facts = cluster.client.exec("node_info", {"nid": node.id}, volatile=True).output
+    applied, rounds = facts["applied_index"], iter(range(10**6))
 
     def is_taken():
         cluster.client.config_set("app/ballast", f"{next(rounds):060000}")
