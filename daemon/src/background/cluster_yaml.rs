@@ -223,11 +223,14 @@ pub async fn run_cluster_yaml_publisher(engine: Arc<Engine>) {
     let cache = Arc::new(Mutex::new(ConfigYamlRenderCache::default()));
     let mut compare = tokio::time::interval(COMPARE_EVERY);
     loop {
-        let state = engine.applied.state();
-        if last.as_ref().map(|(revision, _)| *revision) != Some(state.revision) {
+        if last.as_ref().map(|(revision, _)| *revision) != Some(engine.applied.state().revision) {
+            // Changes come in bursts. A file with only the first one would lack the others for a
+            // whole pause.
+            let lead = size_pause(last.as_ref()) / 20;
+            tokio::time::sleep(lead).await;
+            let state = engine.applied.state();
             let pause = publish_cluster_yaml(&engine, &folder, state, &mut last, &cache).await;
-            let bytes = last.as_ref().map_or(0, |(_, text)| text.len() as u64);
-            let pause = pause.max(Duration::from_micros(bytes).min(SIZE_PAUSE_MAX));
+            let pause = pause.max(size_pause(last.as_ref())).saturating_sub(lead);
             pause_unless_awaited(&engine, pause).await;
         }
         tokio::select! {
@@ -240,6 +243,11 @@ pub async fn run_cluster_yaml_publisher(engine: Arc<Engine>) {
             () = engine.stop.cancelled() => return,
         }
     }
+}
+
+fn size_pause(last: Option<&(u64, String)>) -> Duration {
+    let bytes = last.map_or(0, |(_, text)| text.len() as u64);
+    Duration::from_micros(bytes).min(SIZE_PAUSE_MAX)
 }
 
 /// Every node sees a running `config_wait` in its State, so the job needs no message to hurry them.
