@@ -28,6 +28,9 @@ pub fn preserve_declared_strings(
         }
         let pointers = string_typed_json_pointers(job, name, declared);
         given.keep_scalars_as_strings(&pointers);
+        if PATH_LISTS.contains(&(&job.name, name)) {
+            warnings.extend(split_paths(name, &mut given.value));
+        }
         let is_container = declared.types.iter().all(|kind| ["object", "array"].contains(&&**kind));
         if is_container && !declared.secret {
             let found = given.ambiguous_number_warnings(&pointers);
@@ -65,17 +68,21 @@ pub fn coerce_params(given: CliJobParamsByName, job: &JobDescription) -> Result<
             Some(declared) => coerce_value(given, declared, &name)?,
             None => given.into_value(&name)?,
         };
-        let is_path_list = PATH_LISTS.contains(&(&job.name, &name));
-        let paths = value.as_str().filter(|_| is_path_list).and_then(split_paths);
-        params.insert(name, paths.unwrap_or(value));
+        params.insert(name, value);
     }
     Ok(Value::Object(params))
 }
 
 /// Reads `app/a,app/b` as two paths. A key may contain a comma, so each piece must be a path.
-fn split_paths(text: &str) -> Option<Value> {
-    let pieces = Vec::from_iter(text.split(',').map(str::trim));
-    (pieces.len() > 1 && pieces.iter().all(|it| it.starts_with("app/"))).then(|| pieces.into())
+/// Returns a warning if a comma stays.
+fn split_paths(name: &str, value: &mut Value) -> Option<String> {
+    let text = value.as_str().filter(|text| text.contains(','))?;
+    let pieces = Vec::from_iter(text.split(',').map(str::trim).filter(|it| !it.is_empty()));
+    if pieces.iter().all(|it| it.starts_with("app/")) {
+        *value = json!(pieces);
+        return None;
+    }
+    Some(format!("`{name}` is read as one path with a comma; for several, begin each with app/"))
 }
 
 fn coerce_value(
@@ -249,15 +256,17 @@ mod tests {
 
     #[test]
     fn paths_may_be_separated_by_commas() {
-        for (job, name, word, sent) in [
-            ("config_schema_set", "secrets", "app/a,app/b/c", json!(["app/a", "app/b/c"])),
-            ("permit_issue", "paths", "app/a, app/b", json!(["app/a", "app/b"])),
-            ("permit_issue", "paths", "app/a,b", json!("app/a,b")),
-            ("permit_issue", "paths", "['app/a,app/b']", json!(["app/a,app/b"])),
-            ("wiki_sync", "paths", "app/a,app/b", json!("app/a,app/b")),
+        for (job, name, word, sent, warnings) in [
+            ("config_schema_set", "secrets", "app/a,app/b/c", json!(["app/a", "app/b/c"]), 0),
+            ("permit_issue", "paths", "app/a, app/b,", json!(["app/a", "app/b"]), 0),
+            ("permit_issue", "paths", "app/a,b", json!("app/a,b"), 1),
+            ("permit_issue", "paths", "['app/a,app/b']", json!(["app/a,app/b"]), 0),
+            ("wiki_sync", "paths", "app/a,app/b", json!("app/a,app/b"), 0),
         ] {
-            let given = parse_inline_params(&[format!("{name}:"), word.to_owned()]).unwrap();
-            let job = JobDescription { name: job.to_owned(), ..JobDescription::default() };
+            let mut given = parse_inline_params(&[format!("{name}:"), word.to_owned()]).unwrap();
+            let mut job = JobDescription { name: job.to_owned(), ..JobDescription::default() };
+            job.parameters.insert(name.to_owned(), Parameter::default());
+            assert_eq!(preserve_declared_strings(&mut given, &job).len(), warnings, "{word}");
             assert_eq!(coerce_params(given, &job).unwrap()[name], sent, "{word}");
         }
     }
