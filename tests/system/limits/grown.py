@@ -11,6 +11,7 @@ SCHEMA = {"properties": {"password": {"secret": True}}}
 SETTINGS = {"exec.enabled": True, "exec.allow": "/bin/sleep", "exec.users": getpass.getuser()}
 SLEEP = {"argv": ["/bin/sleep", "3000"], "user": getpass.getuser(), "timeout_s": 3000}
 
+
 def add_services(cluster, count=SERVICES):
     """Each has 100 values in 5 KB, a schema, a secret, and permits for its servers and its team."""
     for number in range(count):
@@ -24,6 +25,7 @@ def add_services(cluster, count=SERVICES):
         for holder, job in ((name, "config_get"), (f"group:{name}", "config_set")):
             cluster.output("permit_issue", to=holder, may=[job], paths=[path])
 
+
 def start_jobs(cluster, count=JOBS):
     """Starts commands that only sleep, each at another revision, and returns their jobs."""
     jobs = []
@@ -36,12 +38,15 @@ def start_jobs(cluster, count=JOBS):
     assert_running(cluster, jobs)
     return jobs
 
+
 def assert_running(cluster, jobs):
     assert {cluster.client.info(job)["stage"] for job in jobs} == {"executed"}
+
 
 def grow(cluster):
     add_services(cluster)
     start_jobs(cluster)
+
 
 def take_snapshot(cluster, node):
     """Changes one value until the node has a snapshot of its present State. Returns that file."""

@@ -21,6 +21,7 @@ from lab.pages import steps
 PAGES = ["tutorial", "configuration", "command-line", "acts", "running-databases"]
 LONG = ["command-line", "acts"]
 
+
 @pytest.mark.parametrize(
     "page", [pytest.param(page, marks=[pytest.mark.long] * (page in LONG)) for page in PAGES]
 )
@@ -29,6 +30,7 @@ def test_a_page_shows_what_the_demo_prints(tmp_path, page):
         assert "there is no database" not in demo.banner, demo.banner
         demo.environment["PID"] = re.search(r"node 11: .*pid (\d+)", demo.banner)[1]
         demo.follow(steps(page))
+
 
 def test_the_history_page_and_the_script_of_the_readme(tmp_path):
     script = re.search(r"```python\n(.*?)```", (CHECKOUT / "README.md").read_text(), re.S)[1]
@@ -42,6 +44,7 @@ def test_the_history_page_and_the_script_of_the_readme(tmp_path):
         assert set(re.findall("'([a-z]+)'", output)) == stages
         assert "\nmaster: 12\n" in demo.run("tiebeam cluster info | cat")[1]
 
+
 def test_the_script_of_the_tutorial_uses_a_stored_login(cluster, tmp_path):
     page = (CHECKOUT / "daemon/docs/tutorial.md").read_text()
     script = re.search(r"```python\n(.*?)```", page, re.S)[1]
@@ -49,6 +52,7 @@ def test_the_script_of_the_tutorial_uses_a_stored_login(cluster, tmp_path):
     login = [program("tiebeam"), "login", "admin", "--password-file", cluster.password_file]
     printed_by(*login, "--url", cluster.nodes[0].url, "--ca", cluster.ca_file, env=environment)
     assert printed_by(sys.executable, "-c", script, env=environment).strip() == "hello"
+
 
 def test_a_node_that_is_started_by_the_printed_command_runs_commands(tmp_path):
     with open_demo(tmp_path) as demo:
@@ -66,15 +70,18 @@ def test_a_node_that_is_started_by_the_printed_command_runs_commands(tmp_path):
             status, output = demo.run("tiebeam command run --argv '[/usr/bin/uptime]' --nodes 13")
             assert status == 0, output
 
+
 def devices(demo):
     status, output = demo.run("tiebeam devices -j | cat")
     assert status == 0, output
     return {row["device"]: row for row in json.loads(output)}
 
+
 def accepts(address):
     host, _, port = address.partition(":")
     with socket.socket() as probe:
         return probe.connect_ex((host, int(port))) == 0
+
 
 @pytest.mark.long
 def test_an_installed_demo_keeps_its_machines_across_a_restart_and_stops_them(tmp_path):
@@ -102,6 +109,7 @@ def test_an_installed_demo_keeps_its_machines_across_a_restart_and_stops_them(tm
         if row["echo"] == "ok":
             assert row["state"] == "partly"
             assert row["why"].endswith("state: no ssh and no port check is configured")
+
 
 @pytest.mark.long
 def test_without_python_the_demo_says_so_and_starts_without_machines(tmp_path):

@@ -17,31 +17,38 @@ from values.repeating import repeating
 RIGHTS = ["config_get", "config_set", "config_delete"]
 VAULT = {"properties": {"pw": {"secret": True}, "port": {}}, "additionalProperties": False}
 
+
 @pytest.fixture(scope="module")
 def cluster(make_module_cluster):
     return make_module_cluster()
 
+
 @pytest.fixture
 def admin(cluster):
     return cluster.client
+
 
 @pytest.fixture
 def service(cluster):
     with Service(cluster) as service:
         yield service
 
+
 @pytest.fixture
 def paths(service):
     """Three absent paths that the service may read."""
     return [f"{service.path}/{name}" for name in "abc"]
+
 
 @pytest.fixture
 def client(service):
     with service.client() as client:
         yield client
 
+
 def values_of(answer):
     return {path: entry["value"] for path, entry in answer["paths"].items() if "value" in entry}
+
 
 def refusal(cluster, client, kind, **params):
     """The text of a `config_change` that must fail and change nothing."""
@@ -50,6 +57,7 @@ def refusal(cluster, client, kind, **params):
         client.exec("config_change", params)
     assert cluster.output("cluster_info")["revision"] == before
     return str(caught.value)
+
 
 def test_each_path_has_the_revision_that_a_change_expects(admin, client, paths):
     a, b, c = paths
@@ -63,12 +71,14 @@ def test_each_path_has_the_revision_that_a_change_expects(admin, client, paths):
         assert answer["paths"][path]["revision"] == revision
         admin.config_set(path, 2, expect_revision=revision)
 
+
 def test_a_read_leaves_no_record(cluster, admin, service, client):
     service.set(1)
     client.values([service.path])
     service.get(service.path).raise_for_status()
     wait_for_record(cluster, service.set(2).job_id)
     assert not list(admin.job_history(user=service.name))
+
 
 def test_a_watch_gets_only_the_values_that_differ(cluster, admin, service, client, paths):
     a, b, c = paths
@@ -86,6 +96,7 @@ def test_a_watch_gets_only_the_values_that_differ(cluster, admin, service, clien
     assert [digests(answer)[path] == known[path] for path in paths] == [True, False, False]
     assert answer["paths"][c]["revision"] == 0
 
+
 def test_a_watch_tells_absent_from_null_and_1_from_a_float(cluster, service):
     of_events = []
     for value in (None, 1, 1.0, [1.0], [1]):
@@ -96,12 +107,14 @@ def test_a_watch_tells_absent_from_null_and_1_from_a_float(cluster, service):
         of_events.append(service.position("known"))
     assert of_events[1] == of_events[2]
 
+
 def test_a_bad_or_forbidden_path_fails_the_call_and_is_named(service, client):
     for path in ("app/other", f"{service.path}2", service.parent, "users/admin"):
         with pytest.raises(tiebeam.Forbidden, match=f"{path}(?!/)"):
             client.values([service.path, path])
     with pytest.raises(tiebeam.InvalidArguments, match="app//bad"):
         client.values([service.path, "app//bad"])
+
 
 def test_each_path_needs_a_permit_for_reading_and_any_such_permit_will_do(cluster, service, client):
     paths = [service.path, f"{service.path}/below", f"{service.path}2"]
@@ -114,12 +127,14 @@ def test_each_path_needs_a_permit_for_reading_and_any_such_permit_will_do(cluste
     with pytest.raises(tiebeam.Forbidden, match=paths[2]):
         client.values(paths)
 
+
 def test_paths_that_overlap_cannot_multiply_an_answer(admin):
     nested = ["app/deep" + "/x" * depth for depth in range(25)]
     admin.config_set(nested[-1], {str(key): "v" * 50_000 for key in range(8)})
     with pytest.raises(tiebeam.TooLarge, match="repeat"):
         admin.values(nested)
     admin.config_delete(nested[0])
+
 
 def test_bad_arguments_are_named(service):
     many = [f"{service.path}/{number}" for number in range(257)]
@@ -135,6 +150,7 @@ def test_bad_arguments_are_named(service):
         error = service.connect().values(0, **query).reply()["error"]
         assert error["code"] == tiebeam.InvalidArguments.code and word in str(error), query
 
+
 def test_a_secret_stays_a_hash_and_its_change_wakes(cluster, admin):
     with Service(cluster, reveal=True) as service:
         secret, path = secrets.token_hex(12), f"{service.path}/pw"
@@ -148,15 +164,18 @@ def test_a_secret_stays_a_hash_and_its_change_wakes(cluster, admin):
         assert values_of(admin.values([path]))[path] == service.get(path).json() == shown
         assert secret not in str(shown) + service.get(f"{path}?raw").text
 
+
 def test_config_update_keeps_a_secret_of_which_it_sees_only_the_hash(cluster, admin, service):
     cluster.output("config_schema_set", path=service.path, schema=VAULT)
     service.set({"pw": "swordfish", "port": 1})
     admin.config_update(service.path, lambda old: old | {"port": 2})
     assert admin.config_get(service.path, reveal=True) == {"pw": "swordfish", "port": 2}
 
+
 def test_each_section_is_shown_as_config_get_shows_it(admin, service):
     paths = ["", *admin.config_get(""), "users/admin", f"users/{service.name}"]
     assert values_of(admin.values(paths)) == {path: admin.config_get(path) for path in paths}
+
 
 def test_the_route(service):
     value = {"a b": 'say "é"', "none": None, "ratio": 1.0}
@@ -176,6 +195,7 @@ def test_the_route(service):
     }.items():
         assert service.get(target).status_code == status, target
 
+
 def test_config_update_repeats_after_a_conflict_also_at_a_deleted_path(admin, service):
     service.set(1)
     admin.config_delete(service.path)
@@ -188,6 +208,7 @@ def test_config_update_repeats_after_a_conflict_also_at_a_deleted_path(admin, se
 
     admin.config_update(service.path, add_one)
     assert (seen, admin.config_get(service.path)) == ([None, 10], 11)
+
 
 @pytest.mark.parametrize("files", [5, pytest.param(1000, marks=pytest.mark.long)])
 def test_a_rendered_file_has_the_values_of_one_revision(admin, service, tmp_path, files):
@@ -208,6 +229,7 @@ def test_a_rendered_file_has_the_values_of_one_revision(admin, service, tmp_path
     server.render()
     assert not [line for line in server.reloads() if len(set(line.split())) != 1]
 
+
 def test_render_takes_one_place_for_150_paths(cluster, admin, service, tmp_path):
     server, names = Server(service, tmp_path), [f"k{number}" for number in range(150)]
     server.write_template(
@@ -222,6 +244,7 @@ def test_render_takes_one_place_for_150_paths(cluster, admin, service, tmp_path)
         assert wait_for("a watcher", lambda: metrics(cluster, cluster.nodes[0])["watchers"]) == 1
     assert server.reloads() == ["11", "12"]
 
+
 def test_a_change_is_one_revision_and_one_undo(cluster, admin, service, paths):
     a, b, c = paths
     first = service.set({"a": 1.0, "c": 3}).revision
@@ -234,12 +257,14 @@ def test_a_change_is_one_revision_and_one_undo(cluster, admin, service, paths):
     cluster.output("config_undo", revision=first + 1)
     assert repr(admin.config_get(service.path)) == repr({"a": 1.0, "c": 3})
 
+
 def test_a_conflict_names_each_path_that_differs(cluster, admin, service, paths):
     a, b, c = paths
     revision = service.set({"a": 1, "b": 1}).revision
     expect = {a: revision, b: 0, c: revision}
     text = refusal(cluster, admin, tiebeam.ConflictOutcome, set={a: 2}, expect=expect)
     assert [path in text for path in paths] == [False, True, True]
+
 
 def test_a_bad_change_is_refused_as_a_whole(cluster, admin, paths):
     a, b, c = paths
@@ -264,6 +289,7 @@ def test_a_bad_change_is_refused_as_a_whole(cluster, admin, paths):
         assert word in refusal(cluster, admin, kinds, **params), params
     assert f"{c}/1" in refusal(cluster, admin, tiebeam.JobFailed, set={a: 1, f"{c}/1/x": 1})
 
+
 def test_a_schema_sees_only_the_final_tree(cluster, admin, service, paths):
     a, b, c = paths
     schema = {"enum": [{"a": 1, "b": 1}, {"a": 2, "c": 2}]}
@@ -271,6 +297,7 @@ def test_a_schema_sees_only_the_final_tree(cluster, admin, service, paths):
     admin.config_change(set={a: 1, b: 1})
     assert "schema" in refusal(cluster, admin, tiebeam.JobFailed, set={a: 2, c: 2})
     admin.config_change(set={a: 2, c: 2}, delete=[b])
+
 
 @pytest.mark.parametrize("lacking", RIGHTS)
 def test_each_part_of_a_change_needs_its_right(cluster, lacking):
@@ -282,6 +309,7 @@ def test_each_part_of_a_change_needs_its_right(cluster, lacking):
         del params[list(params)[RIGHTS.index(lacking)]]
         client.config_change(**params)
 
+
 def test_one_permit_must_cover_all_paths(cluster, service, client):
     a, b, c = (f"{service.parent}/{name}" for name in "abc")
     for paths in ([a, b], [c]):
@@ -292,12 +320,14 @@ def test_one_permit_must_cover_all_paths(cluster, service, client):
             text = refusal(cluster, client, tiebeam.Forbidden, **{"set": {a: 2}} | more)
             assert "one permit" in text
 
+
 def test_bytes_max_holds_for_the_final_tree(cluster, service, client, paths):
     (a, b, _), text = paths, "x" * 600
     cluster.output("permit_issue", to=service.name, may=RIGHTS, paths=paths, bytes_max=1000)
     assert "bytes_max" in refusal(cluster, client, tiebeam.Declined, set={a: text, b: text})
     client.config_change(set={a: text})
     client.config_change(set={b: text}, delete=[a])
+
 
 def test_no_record_or_file_has_a_secret(cluster, admin, paths):
     (a, b, _), secret = paths, secrets.token_hex(12)
@@ -319,12 +349,14 @@ def test_no_record_or_file_has_a_secret(cluster, admin, paths):
     plain = admin.config_change(set={f"{b}/port": 80})
     assert admin.info(plain.job_id)["parameters"]["set"] == {f"{b}/port": 80}
 
+
 def test_a_writer_cannot_test_a_guess_at_a_secret(cluster):
     team = Service(cluster, may=RIGHTS)
     cluster.output("config_schema_set", path=team.path, schema=VAULT)
     team.set({"pw": "right"})
     with team.client() as client:
         assert client.config_change(set={f"{team.path}/pw": "right"}).revision
+
 
 def test_a_change_is_reverted_or_confirmed_as_a_whole(cluster, admin, service, paths):
     a, b, _ = paths
