@@ -45,7 +45,8 @@ def test_the_history_page_and_the_script_of_the_readme(tmp_path):
         assert "\nmaster: 12\n" in demo.run("tiebeam cluster info | cat")[1]
 
 
-def test_the_script_of_the_tutorial_uses_a_stored_login(cluster, tmp_path):
+def test_the_script_of_the_tutorial_uses_a_stored_login(make_cluster, tmp_path):
+    cluster = make_cluster()
     page = (CHECKOUT / "daemon/docs/tutorial.md").read_text()
     script = re.search(r"```python\n(.*?)```", page, re.S)[1]
     environment = {"HOME": str(tmp_path), "PYTHONPATH": str(CHECKOUT / "client/python/src")}
