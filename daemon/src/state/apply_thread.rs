@@ -95,14 +95,14 @@ impl RaftEntryApplier {
     }
 
     /// An idle cluster has no next entry that would start a postponed snapshot.
-    fn next_work(&self, queue: &Receiver<ApplyThreadMessage>) -> Option<ApplyThreadMessage> {
-        if !self.snapshotter.is_postponed() {
-            return queue.recv().ok();
+    fn next_work(&mut self, queue: &Receiver<ApplyThreadMessage>) -> Option<ApplyThreadMessage> {
+        while self.snapshotter.is_postponed() {
+            match queue.recv_timeout(Duration::from_secs(1)) {
+                Err(RecvTimeoutError::Timeout) => self.snapshotter.on_applied(&self.state, 0, 0),
+                received => return received.ok(),
+            }
         }
-        match queue.recv_timeout(Duration::from_secs(1)) {
-            Err(RecvTimeoutError::Timeout) => Some(ApplyThreadMessage::Snapshot),
-            received => received.ok(),
-        }
+        queue.recv().ok()
     }
 
     /// Replaces State with a snapshot. The history records of the skipped entries become a gap in

@@ -71,7 +71,7 @@ pub struct Snapshotter {
     bytes: u64,
     /// The history's retention floor in the most recently started snapshot.
     floor: u64,
-    /// The floor has risen while a snapshot was in progress.
+    /// A snapshot is wanted, but another one was in progress or has just been taken.
     is_postponed: bool,
     busy: Arc<AtomicBool>,
     /// The last log index that is replayed at startup. No snapshot is taken ahead of the regular
@@ -127,7 +127,11 @@ impl Snapshotter {
             Some(last) => last.elapsed() >= pause,
             None => applied >= self.replay_to,
         };
-        (self.entries >= CHEAP_ENTRIES || self.bytes >= CHEAP_BYTES) && rested
+        self.is_replay_long() && rested
+    }
+
+    fn is_replay_long(&self) -> bool {
+        self.entries >= CHEAP_ENTRIES || self.bytes >= CHEAP_BYTES
     }
 
     /// Counts applied entries and bytes, and takes a snapshot when a threshold is reached or the
@@ -140,10 +144,9 @@ impl Snapshotter {
         if many || floor != self.floor || self.is_early_snapshot_due(state.applied) {
             self.start_snapshot(state);
         }
-        self.is_postponed = floor != self.floor;
+        self.is_postponed = floor != self.floor || self.is_replay_long();
     }
 
-    /// Whether the deletion of old records waits for a snapshot that could not start.
     pub fn is_postponed(&self) -> bool {
         self.is_postponed
     }
