@@ -47,31 +47,36 @@ def test_three_models_get_their_own_packages_by_the_command_line(rack):
         print(f"{bmc.name} fetched {', '.join(package.file for package in own)}")
 
 
-def peak_kib(pid):
-    with contextlib.suppress(OSError):
-        if found := re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text()):
-            return int(found[1])
-    return 0
+def peak_mib(pid):
+    return int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[1]) / 1024
 
 
-def children(pid):
-    found = []
-    for status in Path("/proc").glob("[0-9]*/status"):
+def loaders(daemon):
+    for process in Path("/proc").iterdir():
+        # Other processes end at any moment, and some entries are no processes.
         with contextlib.suppress(OSError):
-            if f"\nPPid:\t{pid}\n" in status.read_text():
-                found.append(status.parent.name)
-    # Until its exec, a child has the daemon's memory and command line.
-    return [child for child in found if command_line(child) != command_line(pid)]
+            is_loader = (process / "cmdline").read_bytes().endswith(b"\0load\0")
+            if is_loader and f"\nPPid:\t{daemon}\n" in (process / "status").read_text():
+                yield process.name
 
 
-def command_line(pid):
-    with contextlib.suppress(OSError):
-        return Path(f"/proc/{pid}/cmdline").read_bytes()
-    return b""
+class MeasuredFiles(dict):
+    """A web server's files. At each download, it notes the peak memory of the daemon's loader.
+
+    The loader waits for the response, so the measurement cannot miss it, however fast the load is.
+    """
+
+    def __init__(self, files, daemon):
+        super().__init__(files)
+        self.daemon, self.peaks_mib = daemon, []
+
+    def __getitem__(self, path):
+        self.peaks_mib += map(peak_mib, loaders(self.daemon))
+        return super().__getitem__(path)
 
 
 @pytest.mark.long
-def test_a_catalog_of_50_mb_gives_the_20_packages_that_fit(tmp_path):
+def test_a_catalog_of_50_mb_gives_the_20_packages_that_fit(tmp_path, https):
     notes = f"<Description><Display>{'Fixes and enhancements. ' * 175}</Display></Description>"
     packages = [
         Package(BIOS, f"2.{n}.0", ["R640" if n % 250 else "R750"], children=notes)
@@ -81,21 +86,21 @@ def test_a_catalog_of_50_mb_gives_the_20_packages_that_fit(tmp_path):
     bad.attributes["hashMD5"] = "0" * 32
     text = catalog(packages)
     assert len(text) >= 50_000_000
+    files = {"Catalog.xml": text} | {each.path: each.content for each in [bad, *good]}
     # A site of its own, so that the daemon's peak is that of this load.
-    with open_site(tmp_path) as site:
+    environment = {"SSL_CERT_FILE": https.authority, "NO_PROXY": "*"}
+    with open_site(tmp_path, environment=environment) as site:
         rack, daemon = Rack(site), site.cluster.nodes[0].process.pid
         rack.machine(Idrac)
-        rack.put({"Catalog.xml": text} | {each.path: each.content for each in [bad, *good]})
-        before, loader, start = peak_kib(daemon), 0, time.monotonic()
-        job = site.cluster.start("firmware_image_load", rack.call("Catalog.xml"))
-        while not rack.client.wait(job, 0.02):
-            loader = max([loader, *map(peak_kib, children(daemon))])
-            assert time.monotonic() < start + 240, "the load does not end"
+        https.files = MeasuredFiles(files, daemon)
+        before, start = peak_mib(daemon), time.monotonic()
+        loaded = rack.load(f"{https.url}/Catalog.xml")
         print(f"\n{len(text) / 1e6:.1f} MB, 5,000 components: {time.monotonic() - start:.1f} s")
-        print(f"daemon: peak {peak_kib(daemon) / 1024:.0f} MiB, before {before / 1024:.0f} MiB")
-        print(f"loader: peak {loader / 1024:.0f} MiB, sampled every 20 ms")
-        loaded = site.cluster.result(job).check().output
+        print(f"daemon: peak {peak_mib(daemon):.0f} MiB, before {before:.0f} MiB")
     assert sorted(loaded["added"]) == sorted(package.image for package in good)
-    assert 0 < loader < 100 * 1024
     [refused] = loaded["refused"]
     assert bad.file in refused and loaded["skipped"] == 4980
+    peaks = https.files.peaks_mib
+    assert len(peaks) == len(files), "each download measures the loader"
+    print(f"loader: peak {max(peaks):.0f} MiB")
+    assert max(peaks) < 100
