@@ -282,7 +282,7 @@ impl Client {
     }
 
     /// Waits for a job's last stage. Returns `true` once it is reached, or `false` after `within`.
-    /// With `None`, waits indefinitely.
+    /// `within` is rounded up to whole seconds. With `None`, waits indefinitely.
     ///
     /// # Errors
     /// `unknown_job_id`; else as [`call`](Self::call).

@@ -175,7 +175,10 @@ class Calls(HistoryCalls):
         return str(answer)
 
     def wait(self, job_id: str, timeout: float | None = None) -> Steps[bool]:
-        """Waits until the job has reached its last stage; false if `timeout` seconds pass first."""
+        """Waits until the job has reached its last stage; false if `timeout` seconds pass first.
+
+        `timeout` is rounded up to whole seconds.
+        """
         end = None if timeout is None else self.protocol.now() + timeout
         return (yield from self._await_end(job_id, end))
 
