@@ -78,7 +78,7 @@ pub fn coerce_params(given: CliJobParamsByName, job: &JobDescription) -> Result<
 fn split_paths(name: &str, value: &mut Value) -> Option<String> {
     let text = value.as_str().filter(|text| text.contains(','))?;
     let pieces = Vec::from_iter(text.split(',').map(str::trim).filter(|it| !it.is_empty()));
-    if pieces.iter().all(|it| it.starts_with("app/")) {
+    if !pieces.is_empty() && pieces.iter().all(|it| it.starts_with("app/")) {
         *value = json!(pieces);
         return None;
     }
@@ -259,6 +259,8 @@ mod tests {
         for (job, name, word, sent, warnings) in [
             ("config_schema_set", "secrets", "app/a,app/b/c", json!(["app/a", "app/b/c"]), 0),
             ("permit_issue", "paths", "app/a, app/b,", json!(["app/a", "app/b"]), 0),
+            ("config_schema_set", "secrets", ",", json!(","), 1),
+            ("config_schema_set", "secrets", " , ,", json!(" , ,"), 1),
             ("permit_issue", "paths", "app/a,b", json!("app/a,b"), 1),
             ("permit_issue", "paths", "['app/a,app/b']", json!(["app/a,app/b"]), 0),
             ("wiki_sync", "paths", "app/a,app/b", json!("app/a,app/b"), 0),
