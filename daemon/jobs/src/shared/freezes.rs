@@ -94,34 +94,31 @@ pub fn refusal(state: &State, subjects: &[Subject<'_>], user: &str, time: Time) 
 
 /// Runs before the job's function.
 pub(crate) fn check_job(job: &Declaration, run: &Run, dry_run: bool) -> Result<(), JobError> {
-    if !applies(job, run) {
-        return Ok(());
-    }
-    decide(job, run, Subject::Job(job.name), dry_run)
+    let Some(begun) = start_during_freeze(job, run) else { return Ok(()) };
+    decide(job, run, Subject::Job(job.name), begun, dry_run)
 }
 
 /// Runs after the job's function, because only the diff says what a merge or a plug-in changes.
 pub(crate) fn check_changes(job: &Declaration, run: &Run, dry_run: bool) -> Result<(), JobError> {
-    if !applies(job, run) {
-        return Ok(());
+    let Some(begun) = start_during_freeze(job, run) else { return Ok(()) };
+    decide(job, run, Subject::Changes(&run.config_changes()), begun, dry_run)
+}
+
+/// The job's start time, if a freeze holds then and can apply to such a job. A freeze is also
+/// stored before and after its period, and must then not make each change compute its diff.
+fn start_during_freeze(job: &Declaration, run: &Run) -> Option<Time> {
+    let state = run.state();
+    let mut entries = state.config.children(&[SECTION]).peekable();
+    if job.kind == Kind::Read || run.is_follow_up || entries.peek().is_none() {
+        return None;
     }
-    decide(job, run, Subject::Changes(&run.config_changes()), dry_run)
-}
-
-/// A freeze stays stored after its end, and must then not make each change compute its diff.
-fn applies(job: &Declaration, run: &Run) -> bool {
-    let has_not_ended = |entry: &TreeNode| {
-        let until = entry.leaf_child_value("until").and_then(|it| Time::deserialize(it).ok());
-        until.is_some_and(|until| start_time(run) < until)
-    };
-    job.kind != Kind::Read
-        && !run.is_follow_up
-        && run.state().config.children(&[SECTION]).any(|(_, entry)| has_not_ended(entry))
-}
-
-fn start_time(run: &Run) -> Time {
     let scheduled = run.environment().own_job().and_then(|job| job.record.stages.scheduled);
-    scheduled.unwrap_or_else(|| run.clock().now())
+    let begun = scheduled.unwrap_or_else(|| run.clock().now());
+    let period = |entry: &TreeNode| {
+        let time = |key| Time::deserialize(entry.leaf_child_value(key)?).ok();
+        Some(time("from")?..time("until")?)
+    };
+    entries.filter_map(|(_, entry)| period(entry)).any(|it| it.contains(&begun)).then_some(begun)
 }
 
 pub fn is_way_back(job: &Declaration) -> bool {
@@ -132,10 +129,10 @@ fn decide(
     job: &Declaration,
     run: &Run,
     subject: Subject<'_>,
+    begun: Time,
     dry_run: bool,
 ) -> Result<(), JobError> {
     let state = run.state();
-    let begun = start_time(run);
     let mut warnings = Vec::new();
     for hit in hits(&state, subject, begun) {
         let Hit { name, freeze, what } = &hit;
