@@ -165,11 +165,11 @@ impl TabularOutput {
     }
 
     /// A terminal names the same command for a firmware plan as for any other plan. The job's own
-    /// `next` has a spelling that every release knows.
+    /// `next` has a spelling that every release knows. Only that command is replaced.
     fn apply_command(&self) -> Option<String> {
         let plan = self.rest.get("plan")?.as_str()?;
-        let ready = self.rest.get("counts")?["ready"].as_u64()?;
-        (ready > 0).then(|| format!("tiebeam apply {plan}"))
+        let released = format!("tiebeam exec firmware_update plan: {plan}");
+        (*self.rest.get("next")? == released).then(|| format!("tiebeam apply {plan}"))
     }
 
     fn render_csv(&self, screen: &OutputSettings) -> String {
@@ -258,6 +258,21 @@ mod tests {
         let other = json!([{"job": "11.7", "result": "ok", "reason": "a\nb"}]);
         for output in [one, other] {
             assert!(render(output, CliOutputFormat::Csv).contains("\"a\nb\""));
+        }
+    }
+
+    #[test]
+    fn only_the_command_for_a_firmware_plan_gets_another_spelling() {
+        let screen = OutputSettings { terminal: true, ..OutputSettings::for_plain_pipe() };
+        for (next, shown) in [
+            ("tiebeam exec firmware_update plan: 11.7", "tiebeam apply 11.7"),
+            ("tiebeam exec shop_deploy plan: 11.7", "tiebeam exec shop_deploy plan: 11.7"),
+            ("nothing is ready", "nothing is ready"),
+        ] {
+            let output =
+                json!({"rows": ["web1"], "plan": "11.7", "counts": {"ready": 1}, "next": next});
+            let text = render_tabular_job_output(&output, Some(CliOutputFormat::Table), &screen);
+            assert!(text.unwrap().contains(&format!("next: {shown}\n")), "{next}");
         }
     }
 
