@@ -1,4 +1,4 @@
-//! Decides whether a call may become a job. Every call passes [`admit`], whatever its origin.
+//! Decides whether a call may become a job. Every call passes `admit`, whatever its origin.
 //!
 //! The order of the checks decides which refusal a caller gets, so it must stay: the form of the
 //! parameters, the saved plan, the caller's rights, the reason, the limits of an API token, and the
