@@ -163,13 +163,18 @@ impl ConfigPath {
         &'a self,
         map: &'a BTreeMap<ConfigPath, T>,
     ) -> impl Iterator<Item = &'a T> {
-        let first = match self.is_root() {
-            true => Bound::Excluded(self.clone()),
-            false => Bound::Included(ConfigPath(format!("{self}/"))),
-        };
-        let later = map.range((first, Bound::Unbounded));
-        let below = later.take_while(|(at, _)| self.covers(at)).map(|(_, entry)| entry);
+        let below = map.range(self.descendant_range()).map(|(_, entry)| entry);
         self.ancestors().filter_map(|at| map.get(&at)).chain(map.get(self)).chain(below)
+    }
+
+    /// The range of a sorted map that holds exactly the paths below this one.
+    pub(super) fn descendant_range(&self) -> (Bound<ConfigPath>, Bound<ConfigPath>) {
+        if self.is_root() {
+            return (Bound::Excluded(self.clone()), Bound::Unbounded);
+        }
+        // In ASCII, `0` follows `/`.
+        let [first, end] = ['/', '0'].map(|next| ConfigPath(format!("{self}{next}")));
+        (Bound::Included(first), Bound::Excluded(end))
     }
 
     /// The paths above this one, from the root down.

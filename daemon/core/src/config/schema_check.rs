@@ -182,4 +182,4 @@ impl Checker {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -2,7 +2,8 @@
 //! not raise.
 
 use super::path::{ConfigPath, path};
-use super::tree::{ConfigTree, TreeNode};
+use super::tree::{ConfigTree, MapKey, MapNode, TreeNode};
+use imbl::OrdMap;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -13,7 +14,42 @@ pub type PathSchema = (ConfigPath, Arc<Value>);
 
 /// The section `schemas` by path. The index is built at its first use, and so is each schema.
 #[derive(Debug, Default)]
-pub(super) struct SchemaIndex(OnceLock<BTreeMap<ConfigPath, StoredSchema>>);
+pub(super) struct SchemaIndex(OnceLock<SchemasByPath>);
+
+type SchemasByPath = OrdMap<ConfigPath, Arc<StoredSchema>>;
+
+impl SchemaIndex {
+    /// The index of the section `new`, which shares the unchanged schemas with this index of `old`.
+    pub(super) fn patched(&self, old: Option<&TreeNode>, new: Option<&TreeNode>) -> SchemaIndex {
+        let [old, new] = [old, new].map(|section| section?.as_map());
+        let (Some(known), Some(old), Some(new)) = (self.0.get(), old, new) else {
+            return SchemaIndex::default();
+        };
+        let changed = old.changed_children(new);
+        SchemaIndex(refresh(known.clone(), new, changed.iter().map(|(name, ..)| name)).into())
+    }
+}
+
+fn refresh<'a>(
+    mut by_path: SchemasByPath,
+    section: &MapNode,
+    names: impl Iterator<Item = &'a MapKey>,
+) -> SchemasByPath {
+    for covered in names.filter_map(|name| ConfigPath::parse(name).ok()) {
+        // A name with a leading slash means the same path. Every node must choose the same one of
+        // the two, in whatever order it has seen them.
+        let text = section.get(covered.as_str()).or_else(|| section.get(&format!("/{covered}")));
+        match text.cloned() {
+            Some(text) => {
+                let stored =
+                    StoredSchema { covered: covered.clone(), text, parsed: OnceLock::new() };
+                by_path.insert(covered, Arc::new(stored))
+            }
+            None => by_path.remove(&covered),
+        };
+    }
+    by_path
+}
 
 #[derive(Debug)]
 struct StoredSchema {
@@ -35,14 +71,14 @@ impl StoredSchema {
 
 /// The schemas registered at, above or below `at`, in the order of their paths.
 pub fn overlapping_schemas(tree: &ConfigTree, at: &ConfigPath) -> Vec<PathSchema> {
-    let by_path = tree.schemas.0.get_or_init(|| {
-        let stored = tree.children(&["schemas"]).filter_map(|(name, text)| {
-            let (covered, text) = (ConfigPath::parse(name).ok()?, text.clone());
-            Some((covered.clone(), StoredSchema { covered, text, parsed: OnceLock::new() }))
-        });
-        stored.collect()
-    });
-    at.overlaps_in(by_path).map(StoredSchema::parse).collect()
+    let Some(section) = tree.get_by_segments(&["schemas"]).and_then(|node| node.as_map()) else {
+        return Vec::new();
+    };
+    let build = || refresh(OrdMap::new(), section, section.iter().map(|(name, _)| name));
+    let by_path = tree.schemas.0.get_or_init(build);
+    let above = at.ancestors().filter_map(|path| by_path.get(&path)).chain(by_path.get(at));
+    let below = by_path.range(at.descendant_range()).map(|(_, schema)| schema);
+    above.chain(below).map(|schema| schema.parse()).collect()
 }
 
 /// The schemas of `tree` that these changes have set, or whose values they have touched.
@@ -65,6 +101,7 @@ pub fn affected_schemas(tree: &ConfigTree, changes: &[Change]) -> BTreeMap<Confi
 mod tests {
     use super::*;
     use crate::config::diff::diff_trees;
+    use crate::config::schema_check::tests::Dice;
     use serde_json::json;
 
     fn set(tree: &ConfigTree, names: &[&str], value: &str) -> ConfigTree {
@@ -87,6 +124,44 @@ mod tests {
         assert_eq!([&*schema(&second), &*schema(&third)], [&json!({}), &json!(false)]);
         let none = third.without_path(&path(&["schemas"]), 9).unwrap();
         assert!(overlapping_schemas(&none, &path(&["app"])).is_empty());
+    }
+
+    #[test]
+    fn a_change_of_one_schema_keeps_the_others_parsed() {
+        let schema =
+            |tree: &ConfigTree| overlapping_schemas(tree, &path(&["app", "a"])).remove(0).1;
+        let first = two_services();
+        let before = schema(&first);
+        assert!(Arc::ptr_eq(&before, &schema(&set(&first, &["schemas", "app/b"], "false"))));
+    }
+
+    /// The answer by a walk over the whole section, in which a later name replaces an earlier one.
+    fn by_full_scan(tree: &ConfigTree, at: &ConfigPath) -> Vec<PathSchema> {
+        let all = tree.parse_children::<String>(&["schemas"]).map(|(name, text)| {
+            (ConfigPath::parse(&name).unwrap(), Arc::new(serde_json::from_str(&text).unwrap()))
+        });
+        let near = all.filter(|(covered, _)| covered.covers(at) || at.covers(covered));
+        BTreeMap::from_iter(near).into_iter().collect()
+    }
+
+    #[test]
+    fn a_patched_index_answers_as_a_full_scan_does() {
+        for seed in 0..10 {
+            let mut dice = Dice(seed);
+            let mut tree = ConfigTree::new();
+            for step in 1..=600 {
+                let below = dice.pick(&["", "/x", "/x/y", "-x", "0"]);
+                let at = ConfigPath::parse(&format!("app/s{}{below}", dice.below(15))).unwrap();
+                let name = format!("{}{at}", dice.pick(&["", "/"]));
+                // The section first outgrows a narrow map, and then shrinks again.
+                tree = match dice.below(600) < step {
+                    true => tree.without_path(&path(&["schemas", &name]), step as u64).unwrap(),
+                    false => set(&tree, &["schemas", &name], &step.to_string()),
+                };
+                let at = dice.pick(&[at, path(&["app"]), ConfigPath::root()]);
+                assert_eq!(overlapping_schemas(&tree, &at), by_full_scan(&tree, &at), "{seed}");
+            }
+        }
     }
 
     #[test]

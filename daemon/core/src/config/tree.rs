@@ -455,8 +455,12 @@ impl ConfigTree {
     }
 
     fn with_root(&self, root: Arc<TreeNode>) -> ConfigTree {
-        let [old, new] = [&self.root, &root].map(|it| it.as_map()?.get("schemas").map(Arc::as_ptr));
-        ConfigTree { root, schemas: if old == new { self.schemas.clone() } else { Arc::default() } }
+        let [old, new] = [&self.root, &root].map(|it| Some(&**it.as_map()?.get("schemas")?));
+        let schemas = match old.map(std::ptr::from_ref) == new.map(std::ptr::from_ref) {
+            true => self.schemas.clone(),
+            false => Arc::new(self.schemas.patched(old, new)),
+        };
+        ConfigTree { root, schemas }
     }
 
     /// The root's hash, which identifies the configuration's content.
