@@ -499,8 +499,13 @@ pub async fn poll_member_statuses(engine: Arc<Engine>) {
 /// node has no status data yet for an online member.
 async fn wait_for_next_status_poll(engine: &Engine) {
     let started = tokio::time::Instant::now();
+    let mut changes = engine.applied.watch_cluster_changes();
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        // An operator asks for the status as soon as a node has joined.
+        tokio::select! {
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            Ok(()) = changes.changed() => {}
+        }
         let facts = engine.members_facts.load();
         let is_new = |member: u64| {
             !facts.contains_key(&RaftId(member).node()) && engine.cluster.is_online(member)
