@@ -6,6 +6,7 @@ use super::{live_condition, live_job_summary, live_state};
 use crate::shared::plan_state;
 use crate::{JobError, Run};
 use serde_json::Value;
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tiebeam_core::Job;
@@ -219,7 +220,12 @@ impl TimelineLiveStateSource for JobHistoryTimelineSource<'_> {
         let named = watchers.filter(|it| {
             name.is_none_or(|name| name == it.report.host || name == it.report.template)
         });
-        Vec::from_iter(BTreeSet::from_iter(named.flat_map(|it| it.paths.clone())))
+        let mut paths = Vec::from_iter(BTreeSet::from_iter(named.flat_map(|it| it.paths.clone())));
+        let config = &self.run.state().config;
+        paths.sort_by_cached_key(|path| {
+            Reverse(config.revision_at_or_above(&ConfigPath::from_unchecked(path)))
+        });
+        paths
     }
 
     fn awaited_nodes(&self, subject: &Subject) -> Vec<u32> {

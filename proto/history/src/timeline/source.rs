@@ -216,7 +216,7 @@ pub trait TimelineLiveStateSource {
     }
 
     /// The paths that the servers of this host or template read. Without a name, the paths that
-    /// failing servers read.
+    /// failing servers read. The path that has changed last comes first.
     fn paths_read_by_servers(&self, _name: Option<&str>) -> Vec<String> {
         Vec::new()
     }
