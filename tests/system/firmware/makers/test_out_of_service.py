@@ -1,5 +1,7 @@
 """When a machine leaves vCenter or Slurm for an update, and how long it may take."""
 
+import time
+
 import pytest
 from bmc_simulator.dell import BIOS, IDRAC, PORTS
 from bmc_simulator.dell_catalog import Package, export
@@ -54,7 +56,8 @@ def test_a_task_whose_progress_rises_is_waited_for_without_any_vm(rack, vcenter,
     vcenter.wait_for(bmc.name, "entering")
     # These steps outlast the 30 looks that a task gets without progress.
     for percent in range(2, 101, 2):
-        assert not rack.client.wait(job, 0.1), rack.cluster.result(job).output
+        time.sleep(0.1)
+        assert not rack.client.finished(job), rack.cluster.result(job).output
         vcenter.host(bmc.name, progress=percent)
     assert column(rack.cluster.result(job), bmc) == {BIOS: "updated"}
 
