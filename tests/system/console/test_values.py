@@ -60,6 +60,17 @@ def test_a_value_is_in_sight_and_is_edited_where_it_stands(page, cluster):
     assert [job["reason"] for job in jobs] == ["the sale"], "what was only typed has no record"
 
 
+def test_the_button_stays_in_sight_on_a_phone_when_the_diff_appears(page):
+    page.set_viewport_size({"width": 390, "height": 500})
+    row(card(page, "Values"), "colour").evaluate("row => row.scrollIntoView({block: 'end'})")
+    # The field is then in sight, so its focus does not move the editor to the screen's middle.
+    page.evaluate("scrollBy(0, 150)")
+    edit(page, "colour")
+    fill(page, value="{light: white, dark: black, other: grey}")
+    expect(page.locator(".editor [aria-live]")).to_contain_text("grey")
+    expect(button(page, "Save")).to_be_in_viewport(ratio=1)
+
+
 def test_an_edit_stops_at_a_colleagues_change_and_keeps_its_text(page, cluster):
     edit(page, "colour")
     fill(page, value="red")

@@ -58,6 +58,8 @@ export class ValueEditor {
     if ("error" in ended) this.error = ended.error;
     else [this.preview, this.warnings] = [ended.result, ended.warnings];
     this.draw();
+    // The diff has pushed the button down.
+    document.querySelector(".editor")?.scrollIntoView({ block: "nearest" });
   }
 
   /** @param {Event} event */
