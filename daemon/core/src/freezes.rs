@@ -1,16 +1,22 @@
 //! Change freezes as the configuration stores them. The jobs crate has the rule that they impose.
 
+use crate::access::user_name_reuse::account_creation_revision;
 use crate::config::tree::ConfigTree;
 use crate::feature_level::FREEZES;
+use crate::job::live::Job;
+use crate::job::path_lock::{LockMode, PathLock};
 use crate::replicated_state::State;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tiebeam_proto::Outcome;
+use tiebeam_proto::path::overlap;
 use tiebeam_proto::time::Time;
 
 pub const SECTION: &str = "freezes";
 /// The member of a declined job's output that names the freeze.
 pub const OUTPUT_KEY: &str = "freeze";
+/// The jobs that no freeze declines.
+pub const WAYS_BACK: [&str; 3] = ["config_undo", "config_rollback", "config_revert"];
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Freeze {
@@ -38,6 +44,29 @@ pub struct Override {
 impl Freeze {
     pub fn is_active(&self, time: Time) -> bool {
         self.from <= time && time < self.until
+    }
+
+    /// The job that lets this user pass.
+    pub fn override_for(&self, state: &State, user: &str, time: Time) -> Option<&str> {
+        let account = account_creation_revision(&state.config, user);
+        let own =
+            self.overrides.iter().find(|it| it.user == user && Some(it.account) == account)?;
+        (time < own.until).then_some(&own.job)
+    }
+
+    /// Locks say what a job may change. Only its diff will decide.
+    pub fn may_concern(&self, job: &str, locks: &[PathLock]) -> bool {
+        let mut written = locks.iter().filter(|lock| lock.access == LockMode::Write);
+        let is_frozen = |lock: &PathLock| self.paths.iter().any(|it| overlap(it, &lock.path));
+        !WAYS_BACK.contains(&job)
+            && (self.jobs.iter().any(|frozen| frozen == job) || written.any(is_frozen))
+    }
+
+    pub fn may_decline_deferred(&self, state: &State, job: &Job) -> bool {
+        let Some(begins) = job.start.and_then(|window| window.not_before) else { return false };
+        self.is_active(begins)
+            && self.may_concern(&job.record.name, &job.locks)
+            && self.override_for(state, &job.record.user, begins).is_none()
     }
 }
 

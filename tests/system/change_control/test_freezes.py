@@ -3,7 +3,9 @@
 import itertools
 import json
 import re
+import select
 import ssl
+import subprocess
 import time
 from datetime import UTC, datetime, timedelta
 from statistics import median
@@ -14,7 +16,7 @@ import tiebeam
 
 from lab import templates
 from lab.approvals import Rule
-from lab.cluster import PASSWORD, PATIENCE, QUICK_ELECTIONS, wait_for
+from lab.cluster import PASSWORD, PATIENCE, QUICK_ELECTIONS, program, wait_for
 from lab.plugins import install, open_cluster
 from lab.receiver import Receiver
 from lab.records import wait_for_record
@@ -165,6 +167,43 @@ def test_deferred_jobs_and_schedules_are_declined_and_page_nobody(cluster, name)
     assert "schedule" not in str(cluster.output("cluster_info")["health"]["problems"])
     cluster.output("schedule_remove", name=name)
     assert cluster.client.config_get(f"app/{name}/port") == 80
+
+
+@pytest.mark.parametrize("words", ["config set {} 1", "exec config_set path: {} value: 1"])
+def test_a_command_that_waits_for_its_time_warns_of_a_freeze(cluster, name, words):
+    freeze(cluster, name, paths=[f"app/{name}"])
+    begins = (datetime.now(UTC) + timedelta(minutes=5)).isoformat()
+    argv = [program("tiebeam"), *words.format(f"app/{name}/port").split(), "--not-before", begins]
+    with subprocess.Popen(argv, env=cluster.cli_environment(), stderr=subprocess.PIPE) as command:
+        try:
+            assert select.select([command.stderr], [], [], PATIENCE)[0]
+            warning = command.stderr.readline().decode()
+            job = re.match(rf"warning: job (\S+) begins during the freeze {name},", warning)[1]
+            cluster.client.cancel(job)
+            assert command.wait(PATIENCE) == 1
+        finally:
+            command.kill()
+
+
+def test_only_a_job_that_a_freeze_may_decline_is_warned_of_it(cluster, name):
+    def is_warned(minutes, *words):
+        begins = (datetime.now(UTC) + timedelta(minutes=minutes)).isoformat()
+        done = cluster.cli("start", *words, "--not-before", begins)
+        job = done.stdout.strip().strip("'\"")
+        named = cluster.client.info(job)["waiting"].get("freeze") == name
+        cluster.client.cancel(job)
+        assert (f"during the freeze {name}," in done.stderr) == named
+        return named
+
+    freeze(cluster, name, paths=[f"app/{name}"])
+    frozen = ["config_set", f"app/{name}/port", "1"]
+    assert is_warned(5, *frozen)
+    assert not is_warned(15, *frozen)
+    assert not is_warned(5, "config_set", f"app/{name}-neighbour", "1")
+    assert not is_warned(5, "config_rollback", "--revision", "1", "--path", f"app/{name}")
+    cluster.client.exec("cluster_freeze_override", {"name": name, "for_s": 240}, reason="INC 77")
+    assert not is_warned(2, *frozen)
+    assert is_warned(5, *frozen)
 
 
 def test_a_job_that_has_begun_runs_to_its_end_although_the_master_dies(tmp_path):

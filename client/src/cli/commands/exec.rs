@@ -9,7 +9,8 @@ use crate::cli::output::ctrl_c_handler::CtrlCHandler;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::progress_bar;
 use crate::cli::session::CliSession;
-use crate::{Error, blocking};
+use crate::{Error, StartOptions, blocking};
+use serde_json::Value;
 use std::time::Duration;
 use tiebeam_proto::ResultObject;
 use tiebeam_proto::outcome::UNFINISHED;
@@ -77,16 +78,52 @@ pub(super) fn run_and_wait(
     let options = invocation.start_options();
     // Ctrl-C must still end the program while a parameter is read from the terminal.
     let interrupt = std::cell::LazyCell::new(CtrlCHandler::install);
-    let mut result = invocation.submit(session, |client, name, params| {
+    let result = invocation.submit(session, |client, name, params| {
         std::cell::LazyCell::force(&interrupt);
         let is_rotation = matches!(name, "cluster_key_rotate" | "cert_rotate");
         let wait = if is_rotation { ROTATION_WAIT } else { INITIAL_WAIT };
         client.exec_within(name, params, &options, wait)
     })?;
+    wait_if_unfinished(session, result, &options, &interrupt)
+}
+
+/// Runs a job with `not_before`, and waits for its result.
+pub(super) fn run_deferred(
+    session: &mut CliSession,
+    job: &str,
+    params: Value,
+    options: &StartOptions,
+) -> Result<ResultObject, CliError> {
+    let interrupt = CtrlCHandler::install();
+    let result = session.client()?.exec_within(job, params, options, INITIAL_WAIT)?;
+    wait_if_unfinished(session, result, options, &interrupt)
+}
+
+/// Says at once that a job is deferred into a freeze, while its caller can still choose another
+/// time. The job has started, so a failed question is no error.
+pub(super) fn warn_of_freeze(session: &mut CliSession, job: &str, options: &StartOptions) {
+    if options.not_before.is_some()
+        && let Some(info) = session.client().ok().and_then(|client| client.info(job).ok())
+        && let Some(freeze) = info["waiting"]["freeze"].as_str()
+    {
+        session.print_warnings(vec![format!(
+            "job {job} begins during the freeze {freeze}, which may decline it: see `tiebeam \
+             cluster freeze list`"
+        )]);
+    }
+}
+
+fn wait_if_unfinished(
+    session: &mut CliSession,
+    mut result: ResultObject,
+    options: &StartOptions,
+    interrupt: &CtrlCHandler,
+) -> Result<ResultObject, CliError> {
     let client = session.client()?;
     if result.result_code == UNFINISHED {
         interrupt.set_job_id(&result.result_jobid);
-        match wait_for_result(&client, &result.result_jobid, &interrupt) {
+        warn_of_freeze(session, &result.result_jobid, options);
+        match wait_for_result(&client, &result.result_jobid, interrupt) {
             Ok(ended) => result = ended,
             // The job has started, and only the wait failed. Report that as a warning, because an
             // error would suggest that no job was started.

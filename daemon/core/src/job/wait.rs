@@ -3,6 +3,7 @@
 use super::live::Job;
 use super::path_lock::PathLock;
 use crate::access::user_name_reuse::Visibility;
+use crate::freezes;
 use crate::replicated_state::State;
 use serde::Serialize;
 use std::fmt;
@@ -15,6 +16,9 @@ use tiebeam_proto::time::Time;
 pub enum Wait {
     Time {
         until: Time,
+        /// A freeze that may decline the job at that time.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        freeze: Option<String>,
     },
     Lock {
         /// One of the waiting job's own locks, so it shows no path of another job.
@@ -55,7 +59,10 @@ pub struct Blocker {
 impl fmt::Display for Wait {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Wait::Time { until } => write!(out, "its time, {until}"),
+            Wait::Time { until, freeze: None } => write!(out, "its time, {until}"),
+            Wait::Time { until, freeze: Some(name) } => {
+                write!(out, "its time, {until}, when the freeze {name} may decline it")
+            }
             Wait::Slot { node } => {
                 write!(out, "node {node}, which runs as many commands as it may")
             }
@@ -88,7 +95,10 @@ impl State {
     /// Why a job has not started. Returns `None` if it has, or if it may start now.
     pub fn wait_of(&self, job: &Job, viewer: &Visibility) -> Option<Wait> {
         if self.deferred.contains(&job.sequence) {
-            return Some(Wait::Time { until: job.start?.not_before? });
+            let until = job.start?.not_before?;
+            let freeze = freezes::active(&self.config, until)
+                .find_map(|(name, freeze)| freeze.may_decline_deferred(self, job).then_some(name));
+            return Some(Wait::Time { until, freeze });
         }
         if !self.waiting.contains(&job.sequence) {
             return None;

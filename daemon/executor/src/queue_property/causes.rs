@@ -17,7 +17,7 @@ pub fn check_wait(pair: &Pair, id: u64, viewer: &str) {
     let Some(job) = model.jobs.get(&id) else { return };
     let wait = state.wait_of(&state.jobs[&id], &Visibility::new(state, viewer, 0));
     let is_true = match job.phase {
-        Phase::Deferred => wait == Some(Wait::Time { until: wall_time(job.due_s) }),
+        Phase::Deferred => wait == Some(Wait::Time { until: wall_time(job.due_s), freeze: None }),
         Phase::Waiting if !model.startable().contains(&id) => {
             wait.as_ref().is_some_and(|wait| names_a_blocker(pair, id, viewer, wait))
         }

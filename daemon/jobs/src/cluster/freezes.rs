@@ -9,9 +9,8 @@ use tiebeam_core::access::user_name_reuse::account_creation_revision;
 use tiebeam_core::config::path::path;
 use tiebeam_core::freezes::{Freeze, Override, SECTION};
 use tiebeam_core::job::declaration::{Caller, Declaration, ExecutionMode, Params};
-use tiebeam_core::job::path_lock::{LockMode, PathLock};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{ConfigPath, State, feature_level, schedules};
-use tiebeam_proto::path::overlap;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::{ErrorCode, RpcError};
 
@@ -259,17 +258,9 @@ async fn add(run: Run) -> Result<Value, JobError> {
     Ok(json!({"name": name, "from": freeze.from, "until": freeze.until}))
 }
 
-/// Locks say what a job may change. Only its diff will decide.
 fn warn_of_planned_work(run: &Run, state: &State, freeze: &Freeze) {
-    let is_hit = |job: &str, locks: &[PathLock]| {
-        let mut written = locks.iter().filter(|lock| lock.access == LockMode::Write);
-        freeze.jobs.iter().any(|frozen| frozen == job)
-            || written.any(|lock| freeze.paths.iter().any(|frozen| overlap(frozen, &lock.path)))
-    };
-    let deferred = state.deferred.iter().map(|job| &state.jobs[job]).filter(|job| {
-        let begins = job.start.as_ref().and_then(|window| window.not_before);
-        begins.is_some_and(|time| freeze.is_active(time)) && is_hit(&job.record.name, &job.locks)
-    });
+    let deferred = state.deferred.iter().map(|job| &state.jobs[job]);
+    let deferred = deferred.filter(|job| freeze.may_decline_deferred(state, job));
     let deferred = Vec::from_iter(deferred.map(|job| &job.record.job));
     if !deferred.is_empty() {
         run.warn(format!(
@@ -282,7 +273,8 @@ fn warn_of_planned_work(run: &Run, state: &State, freeze: &Freeze) {
             let job = &crate::find_available_job(state, entry.string_field("job")?)?.declaration;
             let params = serde_json::from_str(entry.string_field("params")?).ok()?;
             let runs = !schedules::is_paused(&state.config, name);
-            (runs && is_hit(job.name, &job.required_locks(state, &params))).then_some(name)
+            (runs && freeze.may_concern(job.name, &job.required_locks(state, &params)))
+                .then_some(name)
         }));
     if !names.is_empty() {
         run.warn(format!(

@@ -8,9 +8,8 @@ use crate::{JobError, Run};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::access::user_name_reuse::account_creation_revision;
 use tiebeam_core::config::tree::TreeNode;
-use tiebeam_core::freezes::{Freeze, OUTPUT_KEY, SECTION};
+use tiebeam_core::freezes::{Freeze, OUTPUT_KEY, SECTION, WAYS_BACK};
 use tiebeam_core::job::declaration::Declaration;
 use tiebeam_proto::path::{covers, overlap, unescape};
 use tiebeam_proto::record::Change;
@@ -18,7 +17,6 @@ use tiebeam_proto::time::Time;
 use tiebeam_proto::{Kind, Outcome};
 
 pub const JOB_PREFIX: &str = "cluster_freeze_";
-const WAYS_BACK: [&str; 3] = ["config_undo", "config_rollback", "config_revert"];
 
 /// What a freeze is asked about.
 #[derive(Clone, Copy)]
@@ -39,14 +37,6 @@ impl Hit {
         let Hit { name, freeze: Freeze { by, reason, until, .. }, what } = self;
         let until = until.to_rfc3339()[..16].replace('T', " ");
         format!("{by} has frozen {what} until {until} UTC ({name}, {reason:?})")
-    }
-
-    /// The job that lets this user pass.
-    fn override_for(&self, state: &State, user: &str, time: Time) -> Option<&str> {
-        let account = account_creation_revision(&state.config, user);
-        let mut overrides = self.freeze.overrides.iter();
-        let own = overrides.find(|it| it.user == user && Some(it.account) == account)?;
-        (time < own.until).then_some(&own.job)
     }
 }
 
@@ -89,7 +79,7 @@ fn hits(state: &State, subject: Subject<'_>, time: Time) -> Vec<Hit> {
 /// overridden.
 pub fn refusal(state: &State, subjects: &[Subject<'_>], user: &str, time: Time) -> Option<String> {
     let mut hits = subjects.iter().flat_map(|subject| hits(state, *subject, time));
-    hits.find(|hit| hit.override_for(state, user, time).is_none()).map(|hit| hit.message())
+    hits.find(|hit| hit.freeze.override_for(state, user, time).is_none()).map(|hit| hit.message())
 }
 
 /// Runs before the job's function.
@@ -138,7 +128,7 @@ fn decide(
         let Hit { name, freeze, what } = &hit;
         warnings.push(if is_way_back(job) {
             format!("{what} is frozen ({name}), but an undo passes")
-        } else if let Some(id) = hit.override_for(&state, run.caller(), begun) {
+        } else if let Some(id) = hit.freeze.override_for(&state, run.caller(), begun) {
             format!("this passes the freeze {name} by the override {id}")
         } else if dry_run {
             format!("{}; until then, this job is declined", hit.message())
