@@ -14,6 +14,7 @@ import tiebeam
 
 from lab.cluster import PASSWORD, PATIENCE, need, own_address, wait_for
 from lab.neighbour import serving
+from lab.plugins import install, open_cluster
 from lab.prometheus import FILES, open_prometheus
 from lab.records import wait_for_record
 from lab.site import open_site
@@ -300,3 +301,17 @@ def test_the_token_can_do_only_what_its_permit_allows(site, cluster, hung):
     cluster.result(row["job"]).check()
     spent = sender.post("task_name=reboot", [alert(hung.name, "Again")])
     assert (spent.status_code, hung.host.resets) == (403, ["ForceRestart"])
+
+
+def test_an_alert_starts_the_job_of_a_plugin_once(tmp_path):
+    with open_cluster(tmp_path, size=1) as cluster:
+        runs = cluster.exchange / "runs"
+        job = {"kind": "act", "writes": [str(cluster.exchange)], "script": f"echo ran >> {runs}"}
+        install(cluster, "shop", flush=job | {"groups": ["exausers"]})
+        sender = Sender(cluster, "all")
+        [first] = sender.post("job=shop_flush", [alert("web1")]).json()
+        assert first["state"] == "started"
+        cluster.result(first["job"]).check()
+        [again] = sender.post("job=shop_flush", [alert("web1")]).json()
+        assert again["job"] == first["job"]
+        assert runs.read_text() == "ran\n"
