@@ -220,12 +220,16 @@ impl TimelineLiveStateSource for JobHistoryTimelineSource<'_> {
         let named = watchers.filter(|it| {
             name.is_none_or(|name| name == it.report.host || name == it.report.template)
         });
-        let mut paths = Vec::from_iter(BTreeSet::from_iter(named.flat_map(|it| it.paths.clone())));
-        let config = &self.run.state().config;
-        paths.sort_by_cached_key(|path| {
-            Reverse(config.revision_at_or_above(&ConfigPath::from_unchecked(path)))
-        });
-        paths
+        let paths = BTreeSet::from_iter(named.flat_map(|it| it.paths.clone()));
+        let revision =
+            |path: &String| self.state.config.revision_at(&ConfigPath::from_unchecked(path));
+        let (mut present, absent): (Vec<_>, Vec<_>) =
+            paths.into_iter().partition(|path| revision(path).is_some());
+        present.sort_by_cached_key(|path| Reverse(revision(path)));
+        // An absent path has no revision, but may just have been deleted. So the kinds take turns.
+        let mut ranked = Vec::from_iter([present, absent].into_iter().flat_map(|it| (0..).zip(it)));
+        ranked.sort_by_key(|(rank, _)| *rank);
+        ranked.into_iter().map(|(_, path)| path).collect()
     }
 
     fn awaited_nodes(&self, subject: &Subject) -> Vec<u32> {

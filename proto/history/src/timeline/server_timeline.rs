@@ -11,7 +11,7 @@ use tiebeam_proto::timeline::Seen;
 use tiebeam_proto::timeline::answers::touches;
 
 /// A report may list hundreds of paths, and each takes a search.
-const PATHS_MAX: usize = 10;
+const PATHS_MAX: usize = 20;
 
 impl TimelineQuery<'_> {
     pub(super) fn paths_read_by_servers(&self, name: Option<&str>) -> Vec<String> {

@@ -185,7 +185,7 @@ pub trait TimelineLiveStateSource {
     /// Returns `None` if the job has ended.
     fn job_wait(&self, id: &str) -> Option<JobWaitReason>;
 
-    /// A sentence on the lock or the limit that holds a job up.
+    /// A sentence on the time, the lock or the limit that holds a job up.
     fn describe_blocker(&self, _id: &str) -> Option<String> {
         None
     }
@@ -216,7 +216,7 @@ pub trait TimelineLiveStateSource {
     }
 
     /// The paths that the servers of this host or template read. Without a name, the paths that
-    /// failing servers read. The path that has changed last comes first.
+    /// failing servers read. The likeliest suspects come first.
     fn paths_read_by_servers(&self, _name: Option<&str>) -> Vec<String> {
         Vec::new()
     }
