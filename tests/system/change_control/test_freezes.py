@@ -169,11 +169,17 @@ def test_deferred_jobs_and_schedules_are_declined_and_page_nobody(cluster, name)
     assert cluster.client.config_get(f"app/{name}/port") == 80
 
 
-@pytest.mark.parametrize("words", ["config set {} 1", "exec config_set path: {} value: 1"])
-def test_a_command_that_waits_for_its_time_warns_of_a_freeze(cluster, name, words):
-    freeze(cluster, name, paths=[f"app/{name}"])
+@pytest.mark.parametrize(
+    "words", ["config set {0} 1", "exec config_set path: {0} value: 1", "cluster apply {1} --yes"]
+)
+def test_a_command_that_waits_for_its_time_warns_of_a_freeze(cluster, name, words, tmp_path):
+    # A dry run knows nothing of a freeze that has not begun.
+    later = (datetime.now(UTC) + timedelta(minutes=4)).isoformat()
+    freeze(cluster, name, paths=[f"app/{name}"], **{"from": later})
+    path, definition = f"app/{name}/port", tmp_path / "shop.yaml"
+    definition.write_text(json.dumps({"values": {path: 1}}))
     begins = (datetime.now(UTC) + timedelta(minutes=5)).isoformat()
-    argv = [program("tiebeam"), *words.format(f"app/{name}/port").split(), "--not-before", begins]
+    argv = [program("tiebeam"), *words.format(path, definition).split(), "--not-before", begins]
     with subprocess.Popen(argv, env=cluster.cli_environment(), stderr=subprocess.PIPE) as command:
         try:
             assert select.select([command.stderr], [], [], PATIENCE)[0]
@@ -191,6 +197,7 @@ def test_only_a_job_that_a_freeze_may_decline_is_warned_of_it(cluster, name):
         done = cluster.cli("start", *words, "--not-before", begins)
         job = done.stdout.strip().strip("'\"")
         named = cluster.client.info(job)["waiting"].get("freeze") == name
+        assert (f"the freeze {name} may" in cluster.cli("what-happened", job).stdout) == named
         cluster.client.cancel(job)
         assert (f"during the freeze {name}," in done.stderr) == named
         return named

@@ -1,6 +1,7 @@
 """The countdown of an unconfirmed change, the plan of an action, and the page of schedules."""
 
 import re
+from datetime import UTC, datetime, timedelta
 
 import pytest
 from playwright.sync_api import expect
@@ -47,12 +48,17 @@ def test_every_page_counts_down_until_the_change_is_resolved(page, cluster, node
     assert cluster.client.config_get("app/port") == 8443
 
 
-def test_every_page_shows_an_active_freeze(page, cluster):
+def test_every_page_and_a_deferred_job_show_a_freeze(page, cluster):
     freeze = {"name": "sale", "paths": ["app/shop"], "for_s": 600}
     cluster.client.exec("cluster_freeze_add", freeze, reason="<b>winter</b> sale")
     visit(page, "nodes")
     notice = page.get_by_text("The freeze sale by admin holds until")
     expect(notice).to_contain_text("<b>winter</b> sale")
+    begins = datetime.now(UTC) + timedelta(minutes=5)
+    job = cluster.client.start("config_set", {"path": "app/shop", "value": 1}, not_before=begins)
+    visit(page, f"jobs/{job}")
+    expect(page.get_by_text("It waits for")).to_contain_text("when the freeze sale may decline it")
+    cluster.client.cancel(job)
     cluster.output("cluster_freeze_remove", name="sale")
     expect(notice).to_be_hidden()
 

@@ -7,6 +7,7 @@ use super::{help, result_printer};
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::ctrl_c_handler::CtrlCHandler;
 use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::output::output_settings::{OutputSettings, print_stderr, render_warning_line};
 use crate::cli::output::progress_bar;
 use crate::cli::session::CliSession;
 use crate::{Error, StartOptions, blocking};
@@ -84,46 +85,50 @@ pub(super) fn run_and_wait(
         let wait = if is_rotation { ROTATION_WAIT } else { INITIAL_WAIT };
         client.exec_within(name, params, &options, wait)
     })?;
-    wait_if_unfinished(session, result, &options, &interrupt)
+    Ok(wait_if_unfinished(&session.client()?, result, &options, &interrupt))
 }
 
-/// Runs a job with `not_before`, and waits for its result.
-pub(super) fn run_deferred(
-    session: &mut CliSession,
+/// As [`blocking::Client::run`], but the wait for a deferred job says what it waits for.
+pub(super) fn run_checked(
+    client: &blocking::Client,
     job: &str,
     params: Value,
     options: &StartOptions,
-) -> Result<ResultObject, CliError> {
+) -> Result<ResultObject, Error> {
+    if options.not_before.is_none() {
+        return client.run(job, params, options);
+    }
     let interrupt = CtrlCHandler::install();
-    let result = session.client()?.exec_within(job, params, options, INITIAL_WAIT)?;
-    wait_if_unfinished(session, result, options, &interrupt)
+    let started = client.exec_within(job, params, options, INITIAL_WAIT)?;
+    let result = wait_if_unfinished(client, started, options, &interrupt);
+    if result.result_code == 0 { Ok(result) } else { Err(Error::Job(Box::new(result))) }
 }
 
 /// Says at once that a job is deferred into a freeze, while its caller can still choose another
 /// time. The job has started, so a failed question is no error.
-pub(super) fn warn_of_freeze(session: &mut CliSession, job: &str, options: &StartOptions) {
+pub(super) fn warn_of_freeze(client: &blocking::Client, job: &str, options: &StartOptions) {
     if options.not_before.is_some()
-        && let Some(info) = session.client().ok().and_then(|client| client.info(job).ok())
+        && let Ok(info) = client.info(job)
         && let Some(freeze) = info["waiting"]["freeze"].as_str()
     {
-        session.print_warnings(vec![format!(
+        let warning = format!(
             "job {job} begins during the freeze {freeze}, which may decline it: see `tiebeam \
              cluster freeze list`"
-        )]);
+        );
+        print_stderr(&render_warning_line(&warning, &OutputSettings::for_stderr(false)));
     }
 }
 
 fn wait_if_unfinished(
-    session: &mut CliSession,
+    client: &blocking::Client,
     mut result: ResultObject,
     options: &StartOptions,
     interrupt: &CtrlCHandler,
-) -> Result<ResultObject, CliError> {
-    let client = session.client()?;
+) -> ResultObject {
     if result.result_code == UNFINISHED {
         interrupt.set_job_id(&result.result_jobid);
-        warn_of_freeze(session, &result.result_jobid, options);
-        match wait_for_result(&client, &result.result_jobid, interrupt) {
+        warn_of_freeze(client, &result.result_jobid, options);
+        match wait_for_result(client, &result.result_jobid, interrupt) {
             Ok(ended) => result = ended,
             // The job has started, and only the wait failed. Report that as a warning, because an
             // error would suggest that no job was started.
@@ -131,7 +136,7 @@ fn wait_if_unfinished(
         }
     }
     interrupt.mark_finished();
-    Ok(result)
+    result
 }
 
 /// Waits for a job's result. Shows a progress bar on a terminal.

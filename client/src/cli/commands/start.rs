@@ -28,7 +28,7 @@ impl RunnableSubcommand for StartJobCommand {
             .invocation
             .submit(session, |client, name, params| client.start(name, params, &options))?;
         session.print(&render_job_id(&job, &session.screen))?;
-        super::exec::warn_of_freeze(session, &job, &options);
+        super::exec::warn_of_freeze(&session.client()?, &job, &options);
         Ok(CliExitStatus::Ok)
     }
 }

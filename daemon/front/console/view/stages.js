@@ -44,8 +44,9 @@ export function stepper({ stages, kind, mode, ended, outcome }) {
 /** @param {any} info */
 export function waitReason({ waiting }) {
   if (!waiting) return null;
-  const { text, until, blocker, state, lock } = waiting;
-  if (until) return html`<p>It waits for its time, ${exactTime(until)}.</p>`;
+  const { text, until, blocker, state, lock, freeze } = waiting;
+  const risk = freeze ? `, when the freeze ${escapeInvisible(freeze)} may decline it` : "";
+  if (until) return html`<p>It waits for its time, ${exactTime(until)}${risk}.</p>`;
   if (!blocker) return html`<p>It waits for ${escapeInvisible(text)}.</p>`;
   const whose = blocker.user ? ` (${blocker.name}) of ${blocker.user}` : "";
   return html`<p>

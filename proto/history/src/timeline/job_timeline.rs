@@ -249,15 +249,16 @@ fn describe_wait_reasons(
     job: &Seen,
 ) -> Result<Vec<String>, TimelineError> {
     let live = question.source.live_cluster().zip(job.job.as_deref());
+    let blocker = live.and_then(|(cluster, id)| cluster.describe_blocker(id));
     let nodes = match live.and_then(|(cluster, id)| cluster.job_wait(id)) {
         None => return Ok(Vec::new()),
         Some(JobWaitReason::StartTime) => {
             let time = job.scheduling.not_before.unwrap_or_default();
-            return Ok(vec![format!("It waits for its time, {time}.")]);
+            return Ok(vec![blocker.unwrap_or_else(|| format!("It waits for its time, {time}."))]);
         }
         Some(JobWaitReason::Commands(nodes)) => nodes,
     };
-    let mut sentences = Vec::from_iter(live.and_then(|(cluster, id)| cluster.describe_blocker(id)));
+    let mut sentences = Vec::from_iter(blocker);
     for node in nodes {
         let name = name_of(&question.names, node);
         if !question.is_offline(node) {

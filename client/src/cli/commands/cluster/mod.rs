@@ -124,7 +124,8 @@ impl Call {
         job: &str,
         options: &StartOptions,
     ) -> Result<ResultObject, CliError> {
-        let result = session.client()?.run(job, self.params.clone(), options);
+        let result =
+            super::exec::run_checked(&session.client()?, job, self.params.clone(), options);
         // A warning may explain the failure, such as of an entry that stays and needs a pruned one.
         if let Err(crate::Error::Job(failed)) = &result {
             session.print_warnings(failed.result_warnings.clone());

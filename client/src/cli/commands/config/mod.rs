@@ -161,13 +161,7 @@ pub(super) fn run_job(
     params: Value,
     options: &StartOptions,
 ) -> Result<ResultObject, CliError> {
-    let result = match options.not_before {
-        Some(_) => super::exec::run_deferred(session, job, params, options)?,
-        None => session.client()?.exec(job, params, options)?,
-    };
-    if result.result_code != 0 {
-        return Err(Error::Job(Box::new(result)).into());
-    }
+    let result = super::exec::run_checked(&session.client()?, job, params, options)?;
     print_stderr(&result_printer::render_warnings_and_error(
         &result,
         &OutputSettings::for_stderr(false),
