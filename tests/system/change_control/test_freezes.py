@@ -1,9 +1,11 @@
 """Change freezes on real nodes. The rule's own cases are in `daemon/jobs/src/tests/freezes.rs`."""
 
+import contextlib
 import itertools
 import json
 import re
 import select
+import signal
 import ssl
 import subprocess
 import time
@@ -15,7 +17,7 @@ import pytest
 import tiebeam
 
 from lab import templates
-from lab.approvals import Rule
+from lab.approvals import Rule, asked_in, grant, in_hours
 from lab.cluster import PASSWORD, PATIENCE, QUICK_ELECTIONS, program, wait_for
 from lab.plugins import install, open_cluster
 from lab.receiver import Receiver
@@ -169,6 +171,24 @@ def test_deferred_jobs_and_schedules_are_declined_and_page_nobody(cluster, name)
     assert cluster.client.config_get(f"app/{name}/port") == 80
 
 
+@contextlib.contextmanager
+def deferred_into_freeze(cluster, name, words):
+    """Yields a running command and its job, once the command has warned of the freeze."""
+    begins = (datetime.now(UTC) + timedelta(minutes=5)).isoformat()
+    argv = [program("tiebeam"), *words.split(), "--not-before", begins]
+    with subprocess.Popen(argv, env=cluster.cli_environment(), stderr=subprocess.PIPE) as command:
+        try:
+            printed = b""
+            warning = rf"warning: job (\S+) begins during the freeze {name},"
+            while not (found := re.search(warning, printed.decode())):
+                assert select.select([command.stderr], [], [], PATIENCE)[0], printed
+                assert (more := command.stderr.read1()), printed
+                printed += more
+            yield command, found[1]
+        finally:
+            command.kill()
+
+
 @pytest.mark.parametrize(
     "words", ["config set {0} 1", "exec config_set path: {0} value: 1", "cluster apply {1} --yes"]
 )
@@ -178,17 +198,24 @@ def test_a_command_that_waits_for_its_time_warns_of_a_freeze(cluster, name, word
     freeze(cluster, name, paths=[f"app/{name}"], **{"from": later})
     path, definition = f"app/{name}/port", tmp_path / "shop.yaml"
     definition.write_text(json.dumps({"values": {path: 1}}))
-    begins = (datetime.now(UTC) + timedelta(minutes=5)).isoformat()
-    argv = [program("tiebeam"), *words.format(path, definition).split(), "--not-before", begins]
-    with subprocess.Popen(argv, env=cluster.cli_environment(), stderr=subprocess.PIPE) as command:
-        try:
-            assert select.select([command.stderr], [], [], PATIENCE)[0]
-            warning = command.stderr.readline().decode()
-            job = re.match(rf"warning: job (\S+) begins during the freeze {name},", warning)[1]
-            cluster.client.cancel(job)
-            assert command.wait(PATIENCE) == 1
-        finally:
-            command.kill()
+    with deferred_into_freeze(cluster, name, words.format(path, definition)) as (command, job):
+        cluster.client.cancel(job)
+        assert command.wait(PATIENCE) == 1
+
+
+def test_a_deferred_change_asks_for_its_approval_at_once_and_ctrl_c_names_its_job(make_cluster):
+    cluster = make_cluster()
+    cluster.client.config_set("app/shop", dict.fromkeys("ab", 1))
+    rule = Rule(cluster).turn_on()
+    freeze(cluster, "sale", paths=["app/shop"])
+    for key in "ab":
+        words = f"config delete app/shop/{key} --yes"
+        refused = cluster.cli(*words.split(), "--not-before", in_hours(1), check=False)
+        grant(rule.lea, asked_in(refused.stderr))
+        with deferred_into_freeze(cluster, "sale", words) as (command, job):
+            command.send_signal(signal.SIGINT)
+            assert f"job {job} goes on" in command.communicate(timeout=PATIENCE)[1].decode()
+            assert command.returncode == 130
 
 
 def test_only_a_job_that_a_freeze_may_decline_is_warned_of_it(cluster, name):

@@ -147,7 +147,9 @@ pub(super) fn run_or_ask(
         }
         return Err(refusal);
     }
-    let planned = run(session, &StartOptions { dry_run: true, ..options.clone() })?;
+    // The request is needed now, also if the change is deferred.
+    let preview = StartOptions { dry_run: true, not_before: None, ..options.clone() };
+    let planned = run(session, &preview)?;
     if planned.result_plan.as_ref().is_some_and(|plan| plan["diff"] == json!([])) {
         return Ok(planned);
     }
