@@ -19,7 +19,7 @@ use crate::e2e::released_data::{pack, recorded_node, wait_for_upgrade};
 use rcgen::{CertificateParams, KeyPair};
 use serde_json::json;
 use std::path::PathBuf;
-use tiebeam_core::feature_level::{CHECKPOINTS, DEVICES, QUEUES};
+use tiebeam_core::feature_level::{CHECKPOINTS, DEVICES};
 use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::node::read;
@@ -80,7 +80,7 @@ struct OlderBuild {
 
 const DD872D7: OlderBuild =
     OlderBuild { variable: "TIEBEAM_DD872D7", levels: &[DEVICES, CHECKPOINTS] };
-const LAST_RELEASE: OlderBuild = OlderBuild { variable: "TIEBEAM_OLDER", levels: &[QUEUES] };
+const LAST_RELEASE: OlderBuild = OlderBuild { variable: "TIEBEAM_OLDER", levels: &[23] };
 
 /// Starts a node of the older build and waits until its reset request is pending at the BMC.
 fn older_member(lab: &Lab, build: &OlderBuild) -> (TestNode, MockRedfishBmc) {

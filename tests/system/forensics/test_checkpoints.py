@@ -173,7 +173,13 @@ def test_all_voters_are_replaced_without_a_loss_of_trust(make_cluster, known, tm
 @pytest.mark.released
 @pytest.mark.parametrize(
     "release",
-    last_release_and("TIEBEAM_6808C253", "TIEBEAM_9CF14916", "TIEBEAM_DD872D7", "TIEBEAM_C5C898C"),
+    last_release_and(
+        "TIEBEAM_F9A292D6",
+        "TIEBEAM_6808C253",
+        "TIEBEAM_9CF14916",
+        "TIEBEAM_DD872D7",
+        "TIEBEAM_C5C898C",
+    ),
 )
 def test_the_released_verify_accepts_a_folder_with_checkpoints(cluster, known, tmp_path, release):
     older = daemon_of(release).with_name("tiebeam")

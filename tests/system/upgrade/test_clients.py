@@ -27,7 +27,7 @@ print(json.dumps({}))
 
 @pytest.mark.parametrize("route", ["redirect", "socket"])
 @pytest.mark.parametrize(("clients", "daemon"), [("old", "new"), ("new", "old")])
-@pytest.mark.parametrize("release", last_release_and("TIEBEAM_6808C253"))
+@pytest.mark.parametrize("release", last_release_and("TIEBEAM_F9A292D6", "TIEBEAM_6808C253"))
 def test_jobs_watches_and_events(release, tmp_path_factory, tmp_path, clients, daemon, route):
     builds = old_and_new(release, tmp_path)
     cluster = builds[daemon].cluster(tmp_path_factory.mktemp("c"), 3, COMMANDS)

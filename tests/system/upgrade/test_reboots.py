@@ -1,4 +1,4 @@
-"""A rolling reboot that the last release began keeps its order after the upgrade."""
+"""A rolling reboot that release f9a292d6 began keeps its order after the upgrade."""
 
 import functools
 
@@ -8,7 +8,7 @@ from lab.cluster import program, wait_for
 from lab.site import open_site
 from lab.slurm import open_slurm
 
-pytestmark = [pytest.mark.long, pytest.mark.released]
+pytestmark = [pytest.mark.long, pytest.mark.released, pytest.mark.older_release]
 NAMES = ["c1", "c2", "c3"]
 ROLLING = {"devices": NAMES, "drain": True, "resume": True, "batch": 1}
 
@@ -20,8 +20,8 @@ def slurm(tmp_path_factory):
 
 
 @pytest.fixture
-def site(tmp_path_factory, older, slurm, monkeypatch):
-    monkeypatch.setenv("TIEBEAM_BIN_DIR", str(older.parent))
+def site(tmp_path_factory, level_22, slurm, monkeypatch):
+    monkeypatch.setenv("TIEBEAM_BIN_DIR", str(level_22.parent))
     with open_site(tmp_path_factory.mktemp("s"), environment=slurm.environment) as site:
         monkeypatch.undo()
         yield site

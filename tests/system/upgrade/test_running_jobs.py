@@ -1,4 +1,4 @@
-"""An upgrade from the last release while jobs run that began at different revisions."""
+"""An upgrade from a release while jobs run that began at different revisions."""
 
 import time
 
@@ -6,6 +6,7 @@ import pytest
 
 from lab.cluster import Cluster, program, wait_for
 from lab.neighbour import printed_by
+from lab.releases import daemon_of, last_release_and
 from limits.grown import SETTINGS, add_services, assert_running, start_jobs, take_snapshot
 
 pytestmark = [pytest.mark.long, pytest.mark.released]
@@ -29,7 +30,9 @@ def assert_equal_digests(cluster):
         node.wait_ready()
 
 
-def test_an_old_snapshot_opens_and_both_versions_agree(older, tmp_path):
+@pytest.mark.parametrize("release", last_release_and("TIEBEAM_F9A292D6"))
+def test_an_old_snapshot_opens_and_both_versions_agree(release, tmp_path):
+    older = daemon_of(release)
     cluster = Cluster(tmp_path, 3, SETTINGS)
     for node in cluster.nodes:
         node.program = older
@@ -40,7 +43,11 @@ def test_an_old_snapshot_opens_and_both_versions_agree(older, tmp_path):
         node.restart()
         cluster.output("node_wait_ready", nids="all")
 
+    def level():
+        return cluster.output("cluster_info")["feature_level"]
+
     with cluster:
+        old_level = level()
         add_services(cluster, 20)
         jobs = start_jobs(cluster, 9)
         old_size = take_snapshot(cluster, first).stat().st_size
@@ -50,8 +57,10 @@ def test_an_old_snapshot_opens_and_both_versions_agree(older, tmp_path):
 
         for node in others:
             upgrade(node)
-        wait_for("the new level", lambda: cluster.output("cluster_info")["feature_level"] > 22)
-        assert take_snapshot(cluster, first).stat().st_size < old_size / 2
+        wait_for("the new level", lambda: level() > old_level)
+        new_size = take_snapshot(cluster, first).stat().st_size
+        # From level 23 on, a snapshot has the configurations of running jobs as patches.
+        assert old_level >= 23 or new_size < old_size / 2
         assert_equal_digests(cluster)
         for job in jobs:
             cluster.client.cancel(job)

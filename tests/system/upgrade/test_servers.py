@@ -1,10 +1,11 @@
-"""`tiebeam render` of the last release and of this build, with each other's daemon and files."""
+"""`tiebeam render` of a release and of this build, with each other's daemon and files."""
 
 import signal
 
 import pytest
 
 from lab.cluster import Cluster, program, wait_for
+from lab.releases import daemon_of, last_release_and
 from lab.render import Server
 from lab.restore import back_up
 from lab.servers import run_wait, states, wait_for_state
@@ -31,9 +32,10 @@ def follows(server, value):
     assert server.text() == value
 
 
-def test_a_released_watcher_reports_to_this_daemon(older, cluster, tmp_path):
+@pytest.mark.parametrize("release", last_release_and("TIEBEAM_F9A292D6"))
+def test_a_released_watcher_reports_to_this_daemon(release, cluster, tmp_path):
     server = new_server(cluster, tmp_path)
-    service, server.argv[0] = server.service, older.with_name("tiebeam")
+    service, server.argv[0] = server.service, daemon_of(release).with_name("tiebeam")
     with server.watch():
         wait_for_state(service, "current")
         cluster.cli("template", "release", "--retry")
@@ -41,7 +43,7 @@ def test_a_released_watcher_reports_to_this_daemon(older, cluster, tmp_path):
         follows(server, "two")
         service.set("bad")
         run_wait(service, status=1)
-        # It knows no retry, so a wait must not expect one.
+        # A watcher of f9a292d6 knows no retry, so a wait must not expect one.
         cluster.cli("template", "release", "--retry")
         run_wait(service, status=1)
         follows(server, "three")
@@ -57,6 +59,7 @@ def test_this_watcher_reports_to_a_released_daemon_and_through_its_upgrade(older
     [node] = cluster.nodes
     node.program = older
     with cluster:
+        level = cluster.output("cluster_info")["feature_level"]
         server = new_server(cluster, tmp_path / "web")
         server.render("--no-reload")
         with server.watch() as watcher:
@@ -70,17 +73,18 @@ def test_this_watcher_reports_to_a_released_daemon_and_through_its_upgrade(older
             node.program = program("tiebeamd")
             node.restart()
             follows(server, "three")
-            wait_for("the level", lambda: cluster.output("cluster_info")["feature_level"] > 22)
+            wait_for("the level", lambda: cluster.output("cluster_info")["feature_level"] > level)
             cluster.cli("template", "release", "--retry")
             follows(server, "four")
         assert "the files are held" not in watcher.log()
 
 
-def test_both_clients_use_each_others_state_directory_and_cache(older, cluster, tmp_path):
+@pytest.mark.parametrize("release", last_release_and("TIEBEAM_F9A292D6"))
+def test_both_clients_use_each_others_state_directory_and_cache(release, cluster, tmp_path):
     server = new_server(cluster, tmp_path)
     cache = tmp_path / "values"
     offline = "--cache", cache, "--socket", tmp_path / "none", "--retry-for", "0"
-    clients = [older.with_name("tiebeam"), program("tiebeam")]
+    clients = [daemon_of(release).with_name("tiebeam"), program("tiebeam")]
     for value, (writer, reader) in {"two": clients, "three": clients[::-1]}.items():
         server.service.set(value)
         # A busy node must not lose the race against an older cache.
@@ -94,11 +98,12 @@ def test_both_clients_use_each_others_state_directory_and_cache(older, cluster, 
         assert server.render() == f"unchanged: {server.file}\n"
 
 
-def test_a_released_record_keeps_its_failed_tries_until_a_retry(older, make_cluster, tmp_path):
+@pytest.mark.older_release
+def test_a_released_record_keeps_its_failed_tries_until_a_retry(level_22, make_cluster, tmp_path):
     # A retry of another test would be news to this record.
     cluster = make_cluster()
     server = new_server(cluster, tmp_path)
-    server.argv[0] = older.with_name("tiebeam")
+    server.argv[0] = level_22.with_name("tiebeam")
     server.render()
     server.service.set("bad")
     server.give_up()
@@ -109,11 +114,12 @@ def test_a_released_record_keeps_its_failed_tries_until_a_retry(older, make_clus
     assert server.text() == "bad"
 
 
-def test_a_released_record_names_no_cluster_and_still_holds(older, cluster, tiebeamd, tmp_path):
+@pytest.mark.older_release
+def test_a_released_record_names_no_cluster_and_still_holds(level_22, cluster, tiebeamd, tmp_path):
     server = new_server(cluster, tmp_path)
     restore = back_up(cluster, tiebeamd)
     server.service.set("newer")
-    server.argv[0] = older.with_name("tiebeam")
+    server.argv[0] = level_22.with_name("tiebeam")
     server.render()
     restore()
     server.argv[0] = program("tiebeam")
