@@ -137,7 +137,8 @@ pub const fn first_release(level: u32) -> &'static str {
         SITE_SAFETY => "0.1.3",
         LIFECYCLE => "0.1.4",
         QUEUES => "0.1.5",
-        _ => "0.1.6",
+        FREEZES => "0.1.6",
+        _ => "0.2.0",
     }
 }
 

@@ -24,7 +24,7 @@ use tiebeam_proto::time::Time;
 pub const FORMAT: u32 = 1;
 
 /// The newest real feature level. A node compares levels with [`crate::feature_level::supported`].
-pub const FEATURE_LEVEL: u32 = crate::feature_level::SERVER_RETRY;
+pub const FEATURE_LEVEL: u32 = 24;
 
 /// The cluster's identity.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
