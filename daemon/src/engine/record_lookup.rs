@@ -113,34 +113,6 @@ pub async fn wait_until_changes_archived(engine: &Engine, at_call: &State) {
     }
 }
 
-/// Returns at most `limit` records of jobs that created a config revision lower than `below`,
-/// newest first.
-///
-/// # Errors
-/// The history cannot be read.
-pub fn list_revision_records(
-    engine: &Engine,
-    below: Option<u64>,
-    limit: usize,
-) -> Result<Vec<Arc<JobRecord>>, HistoryError> {
-    let state = engine.applied.state();
-    let below = below.unwrap_or(u64::MAX);
-    let wanted = |record: &Arc<JobRecord>| record.result.result_revision < Some(below);
-    let mut records: Vec<_> =
-        unarchived_revision_records(&state).into_iter().filter(wanted).take(limit).collect();
-    let lowest = records.last().and_then(|record| record.result.result_revision);
-    let mut upto = Some(lowest.unwrap_or(below).saturating_sub(1));
-    while let Some(from) = upto
-        && records.len() < limit
-    {
-        let page = engine.history.revision_page(from, None, None, limit - records.len())?;
-        records.extend(page.records.iter().filter_map(|(_, archived)| parse_record(archived)));
-        upto = page.next;
-    }
-    records.dedup_by_key(|record| record.result.result_revision);
-    Ok(records)
-}
-
 /// The record of the job that made a revision.
 ///
 /// # Errors

@@ -72,25 +72,14 @@ impl History for DaemonJobEnvironment {
             return Err(unknown());
         }
         let (mut tree, mut at) = self.nearest_full_config(&state, revision)?;
-        let mut steps = 0;
-        while at > revision {
-            let count = usize::try_from(at - revision).unwrap_or(usize::MAX).min(256);
-            let records = record_lookup::list_revision_records(&self.engine, Some(at + 1), count)
-                .map_err(|error| log_internal_error("read the history", &error))?;
-            for record in &records {
-                if record.result.result_revision != Some(at) || steps > UNDO_STEPS_MAX {
-                    return Err(unknown());
-                }
-                if at == revision {
-                    break;
-                }
-                tree = config::diff::config_before_changes(&tree, &record.change, at)?;
-                at = previous_revision(at, record);
-                steps += 1;
+        // A parsed record can take many megabytes, so only one is held at a time.
+        for _ in 0..=UNDO_STEPS_MAX {
+            if at <= revision {
+                break;
             }
-            if records.is_empty() {
-                return Err(unknown());
-            }
+            let record = self.record_of_revision(at)?.ok_or_else(unknown)?;
+            tree = config::diff::config_before_changes(&tree, &record.change, at)?;
+            at = previous_revision(at, &record);
         }
         // A restore or recovery makes the revision numbers jump ahead. If the loop stepped past
         // `revision`, that number was skipped and never existed.

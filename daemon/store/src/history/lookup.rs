@@ -33,7 +33,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tiebeam_history::index_fields::{HistoryRecordIndexFields, JobId};
 use tiebeam_proto::chain::{Hash, Head};
 use tiebeam_proto::record::{Archived, ChainLink};
-use tiebeam_proto::time::Time;
 
 /// Maximum bytes that one call of [`History::records_in_range`] returns, unless a single record is
 /// larger.
@@ -42,9 +41,6 @@ const RANGE_BYTES_MAX: usize = 1 << 20;
 /// The approximate size in bytes of a record's index and hashes. `records_with_links` adds it to
 /// each record's JSON size when it limits the size of its result.
 const LINK_BYTES: usize = 100;
-
-/// Maximum records that one page of [`History::revision_page`] scans. Each costs a block read.
-const REVISIONS_SCANNED_MAX: usize = 2_000;
 
 pub(super) struct HistorySharedState {
     pub(super) segment_set: Arc<SegmentSet>,
@@ -96,15 +92,6 @@ impl RecordWithChainLink {
 #[derive(Clone)]
 pub struct History {
     pub(super) shared: Arc<HistorySharedState>,
-}
-
-/// A page of records that created revisions, newest first.
-#[derive(Clone, Debug, PartialEq)]
-pub struct ConfigRevisionHistoryPage {
-    /// The records, each with the revision that it created.
-    pub records: Vec<(u64, Archived)>,
-    /// The first revision of the next page, or `None` on the last page.
-    pub next: Option<u64>,
 }
 
 #[derive(Deserialize)]
@@ -265,48 +252,6 @@ impl History {
             }
         }
         Ok(best)
-    }
-
-    /// Returns a page of the records that created revisions up to `upto`, newest first. `path`
-    /// selects records that changed that path, a descendant or an ancestor. `since` selects records
-    /// that ended at or after that time. A page may be short and still have a `next`.
-    ///
-    /// # Errors
-    /// Fails on corruption, an I/O error or an index error.
-    pub fn revision_page(
-        &self,
-        upto: u64,
-        path: Option<&str>,
-        since: Option<Time>,
-        limit: usize,
-    ) -> Result<ConfigRevisionHistoryPage, HistoryError> {
-        let mut page = ConfigRevisionHistoryPage { records: Vec::new(), next: None };
-        let mut below = Some(upto);
-        for _ in 0..REVISIONS_SCANNED_MAX {
-            let Some(upto) = below else {
-                return Ok(page);
-            };
-            let Some((revision, index)) = self.revision_at_most(upto)? else {
-                return Ok(page);
-            };
-            if page.records.len() >= limit {
-                page.next = Some(revision);
-                return Ok(page);
-            }
-            below = revision.checked_sub(1);
-            if let Some(record) = self.record(index)? {
-                let is_recent = since.is_none_or(|since| {
-                    HistoryRecordIndexFields::from_json(&record.canonical).ended >= since.0
-                });
-                if is_recent
-                    && path.is_none_or(|path| record_touches_config_path(&record.canonical, path))
-                {
-                    page.records.push((revision, record));
-                }
-            }
-        }
-        page.next = below;
-        Ok(page)
     }
 
     /// Returns the records from `from` to `to`, oldest first, up to 1 MiB but at least one if any

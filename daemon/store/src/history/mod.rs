@@ -71,7 +71,7 @@ pub use block_format::FullOrPrunedRecord;
 pub use bulk_record_reader::HistoryRecordReader;
 pub use hot_index::{HotIndexError, HotIndexStore, HotIndexWriteBatch, IndexRow, SledHotIndex};
 pub use lookup::{
-    ConfigRevisionHistoryPage, History, RecordWithChainLink, record_touches_config_path,
+    History, RecordWithChainLink, record_touches_config_path,
 };
 pub use options::HistoryStoreOpenOptions;
 pub use read_usage::{ReadUsage, Reclaimable};

@@ -1,13 +1,12 @@
 //! Tests of searches: pages, filters, requests, revisions, and the readers of long scans.
 
-use super::super::fixture::{BASE_TIME_US, RecordGenerator, ScratchFolder};
+use super::super::fixture::{RecordGenerator, ScratchFolder};
 use super::super::offline_reader::OfflineHistoryReader;
 use super::super::*;
 use super::{archive, flip_bit, indices, sealed_history, spawn, wait_until_sealed};
 use serde_json::Value;
 use std::ops::ControlFlow;
 use tiebeam_proto::record::Archived;
-use tiebeam_proto::time::Time;
 use tiebeam_proto::{chain, proof};
 
 #[test]
@@ -116,24 +115,18 @@ fn a_request_names_the_key_that_is_wrong() {
 }
 
 #[test]
-fn revisions_are_walked_by_path_and_time() {
+fn a_revisions_record_touches_the_paths_above_and_below_its_change() {
     let folder = ScratchFolder::new();
-    let mut maker = RecordGenerator::new();
     let thread = spawn(&folder);
-    archive(&thread, &maker.next_jobs(300));
-    let page = thread.history.revision_page(u64::MAX, None, None, 30).unwrap();
-    let made: Vec<u64> = page.records.iter().map(|(revision, _)| *revision).collect();
-    assert_eq!((made, page.next), ((71..=100).rev().collect(), Some(70)));
-    let revisions_for = |path| thread.history.revision_page(100, Some(path), None, 200).unwrap();
-    assert_eq!(revisions_for("app/p30").records.len(), 1);
-    assert_eq!(revisions_for("app/p30/below").records[0].0, 10);
-    assert_eq!(
-        (revisions_for("app").records.len(), revisions_for("app/p").records.len()),
-        (100, 0)
-    );
-    let since = Some(Time(BASE_TIME_US + 290 * 1_000_000));
-    let late = thread.history.revision_page(100, None, since, 200).unwrap();
-    assert_eq!(late.records.iter().map(|(made, _)| *made).collect::<Vec<_>>(), [100, 99, 98, 97]);
+    archive(&thread, &RecordGenerator::new().next_jobs(300));
+    let record = thread.history.revision_record(10).unwrap().unwrap();
+    for (path, is_touched) in
+        [("app/p30", true), ("app/p30/below", true), ("app", true), ("app/p", false)]
+    {
+        let found = crate::history::record_touches_config_path(&record.canonical, path);
+        assert_eq!(found, is_touched, "{path}");
+    }
+    assert!(thread.history.revision_record(101).unwrap().is_none());
     thread.stop().unwrap();
 }
 
