@@ -2,7 +2,7 @@
 
 use super::template::Template;
 use serde_json::{Value, json};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use tiebeam_proto::rollout::{REPORT_ERROR_BYTES_MAX, REPORT_NAME_BYTES_MAX};
 use tokio::time::Instant;
 
@@ -19,6 +19,9 @@ pub(super) struct Report {
     pub tried: Option<String>,
     /// The version of the values whose step has begun, and has no outcome yet.
     pub installing: Option<String>,
+    /// The version of the last values that were installed here, and the file that keeps it.
+    installed: Option<String>,
+    installed_file: PathBuf,
     /// The last request for another try that the watcher has acted on.
     pub retried: Option<u64>,
     pub is_held: bool,
@@ -31,13 +34,17 @@ fn cut(text: &str, bytes_max: usize) -> String {
     text[..text.floor_char_boundary(bytes_max)].replace(char::is_control, " ")
 }
 
-/// Reads the id in `file`, or makes one. If that cannot be kept, the next start only gets another.
+/// If the file cannot be written, the next start only counts as that of a new server.
+fn keep(file: &Path, text: &str) {
+    let _ = file.parent().map(std::fs::create_dir_all);
+    let _ = std::fs::write(file, text);
+}
+
 fn load_or_create_id(file: &Path) -> String {
     let stored = std::fs::read_to_string(file).ok().and_then(|text| text.parse().ok());
     let id = stored.unwrap_or_else(|| {
         let id = uuid::Uuid::now_v7();
-        let _ = file.parent().map(std::fs::create_dir_all);
-        let _ = std::fs::write(file, id.to_string());
+        keep(file, &id.to_string());
         id
     });
     id.to_string()
@@ -48,8 +55,21 @@ impl Report {
     pub fn set_names(&mut self, template: &Template, state: &Path) {
         self.started.get_or_insert_with(Instant::now);
         self.id = load_or_create_id(&state.join("ids").join(&template.record_name));
+        self.installed_file = state.join("installed").join(&template.record_name);
+        self.installed =
+            self.installed.take().or_else(|| std::fs::read_to_string(&self.installed_file).ok());
         self.host = cut(template.node["name"].as_str().unwrap_or_default(), REPORT_NAME_BYTES_MAX);
         self.template = cut(&template.name, REPORT_NAME_BYTES_MAX);
+    }
+
+    /// Notes that the files have the values of `tried`.
+    pub fn set_installed(&mut self) {
+        if let Some(version) = &self.tried
+            && self.installed != self.tried
+        {
+            keep(&self.installed_file, version);
+            self.installed = Some(version.clone());
+        }
     }
 
     pub fn set_error(&mut self, error: Option<&str>) {
@@ -67,9 +87,11 @@ impl Report {
             "retried": self.retried.unwrap_or(0),
             "silent_s": SILENT_S,
         });
-        match &self.installing {
-            Some(version) => json["installing"] = json!(version),
-            None => json["tried"] = json!(self.tried),
+        match (&self.installing, &self.installed) {
+            (None, _) => json["tried"] = json!(self.tried),
+            (Some(new), Some(old)) if new != old => json["installing"] = json!(new),
+            // A new server may be stopped at any time, so its silence says nothing of the values.
+            (Some(_), _) => {}
         }
         if self.is_stopped {
             json["stopped"] = true.into();

@@ -266,6 +266,9 @@ impl Watcher<'_> {
             self.cache_if_installed(&reading);
             self.tried = Some((reading.masked, reading.origin));
             self.snapshot.report.tried = version;
+            if self.retry.is_none() {
+                self.snapshot.report.set_installed();
+            }
             break;
         }
         Ok(())
