@@ -26,6 +26,36 @@ struct OfUser {
     weight: usize,
 }
 
+fn key(watcher: &Watcher) -> Key {
+    let report = &watcher.report;
+    (report.host.clone(), report.template.clone(), report.id.clone())
+}
+
+/// The call that has brought a report. If it is dropped before its end, its client has gone away.
+pub struct OpenCall<'a> {
+    reports: &'a ServerReports,
+    watcher: Option<Arc<Watcher>>,
+}
+
+impl OpenCall<'_> {
+    pub fn end(mut self) {
+        self.watcher = None;
+    }
+}
+
+impl Drop for OpenCall<'_> {
+    fn drop(&mut self) {
+        let Some(watcher) = self.watcher.take() else { return };
+        let by_user = &mut *self.reports.by_user.lock();
+        if let Some(own) = by_user.get_mut(&watcher.user)
+            && let Some((newest, seen)) = own.reports.get_mut(&key(&watcher))
+            && Arc::ptr_eq(newest, &watcher)
+        {
+            Arc::make_mut(newest).cut_after_ms = Some(seen.elapsed().as_millis() as u64);
+        }
+    }
+}
+
 fn weight(watcher: &Watcher) -> usize {
     let bytes: usize = watcher.paths.iter().map(|path| size_of::<String>() + path.len()).sum();
     1 + bytes / PATH_BYTES_PER_REPORT
@@ -50,13 +80,12 @@ impl Default for ServerReports {
 }
 
 impl ServerReports {
-    pub fn insert(&self, watcher: Watcher) {
-        let report = &watcher.report;
-        let key = (report.host.clone(), report.template.clone(), report.id.clone());
+    pub fn insert(&self, watcher: Watcher) -> OpenCall<'_> {
+        let watcher = Arc::new(watcher);
         let added = weight(&watcher);
         let by_user = &mut *self.by_user.lock();
         let own = by_user.entry(watcher.user.clone()).or_default();
-        let old = own.reports.insert(key, (Arc::new(watcher), Instant::now()));
+        let old = own.reports.insert(key(&watcher), (watcher.clone(), Instant::now()));
         let removed = old.map_or(0, |(watcher, _)| weight(&watcher));
         own.weight = own.weight + added - removed;
         while own.weight > PER_USER_MAX {
@@ -68,6 +97,7 @@ impl ServerReports {
         {
             largest.drop_oldest();
         }
+        OpenCall { reports: self, watcher: Some(watcher) }
     }
 
     /// Each report with its age in milliseconds, which does not depend on a node's wall clock.
@@ -93,7 +123,8 @@ mod tests {
         let add = |user: &str, hosts: usize| {
             for host in 0..hosts {
                 let report = Report { host: host.to_string(), ..Report::default() };
-                reports.insert(Watcher { user: user.to_owned(), paths: paths.clone(), report });
+                let (user, paths) = (user.to_owned(), paths.clone());
+                reports.insert(Watcher { user, paths, report, cut_after_ms: None }).end();
             }
         };
         let has = |user: &str, host: &str| {
@@ -105,5 +136,19 @@ mod tests {
         ["b", "c", "d", "e", "f"].into_iter().for_each(|user| add(user, 100));
         assert_eq!(reports.list().len(), TOTAL_MAX / 100);
         assert_eq!((has("modest", "0"), has("a", "1"), has("f", "99")), (true, false, true));
+    }
+
+    #[test]
+    fn only_the_cut_of_a_watchers_newest_call_counts() {
+        let reports = ServerReports::default();
+        let call = || reports.insert(Watcher::default());
+        let is_cut = || reports.list()[0].0.cut_after_ms.is_some();
+        let (older, newer) = (call(), call());
+        drop(older);
+        assert!(!is_cut());
+        drop(newer);
+        assert!(is_cut());
+        call().end();
+        assert!(!is_cut());
     }
 }

@@ -6,7 +6,7 @@ use tiebeam_core::ConfigPath;
 
 /// The member `report` of a call of `values`. It is its user's own claim, and starts nothing.
 /// Unknown members are ignored, so that a newer watcher still gets its values.
-#[derive(Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Report {
     pub host: String,
     pub template: String,
@@ -28,11 +28,13 @@ pub struct Report {
 }
 
 /// A report, with the facts of the call that brought it.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Watcher {
     pub user: String,
     pub paths: Vec<String>,
     pub report: Report,
+    /// How long the call had been open when its connection was cut, as by a kill.
+    pub cut_after_ms: Option<u64>,
 }
 
 /// In the order in which servers are listed.
@@ -71,6 +73,8 @@ pub struct Survey {
 const DEFAULT_SILENT_S: u32 = 90;
 /// The last report of a revoked token must not count for long.
 const SILENT_S_MAX: u32 = 3600;
+/// A living watcher whose call was cut calls again within this time.
+const RECALL_MS: u64 = 10_000;
 const PROBLEM_AFTER_S: u64 = 60;
 
 impl Watcher {
@@ -112,6 +116,10 @@ impl Server {
     /// Whether the present values may have taken the server down.
     fn has_died(&self) -> bool {
         self.state == ServerState::Failing && self.watcher.is_silent_after(self.age_ms)
+    }
+
+    fn is_cut_off(&self) -> bool {
+        self.watcher.cut_after_ms.is_some_and(|open_ms| self.age_ms > open_ms + RECALL_MS)
     }
 
     /// The reason why the server is failing.
@@ -160,9 +168,10 @@ pub fn without_replaced(mut servers: Vec<Server>) -> Vec<Server> {
         let last_call_ms = namesakes.iter().map(|it| it.age_ms).min().unwrap_or(0);
         let last_start_ms = namesakes.iter().map(Server::run_time_ms).min().unwrap_or(0);
         let is_replaced = |server: &Server| {
+            let has_successor = last_start_ms < server.age_ms;
             // A namesake that was already running must not hide that a value has killed this one.
-            if server.has_died() {
-                return last_start_ms < server.age_ms;
+            if server.has_died() || (server.is_cut_off() && has_successor) {
+                return has_successor;
             }
             let report = &server.watcher.report;
             let has_ended = server.state == ServerState::Gone || report.stopped == Some(true);
@@ -183,7 +192,7 @@ mod tests {
     fn server(age_s: u64, mut report: Value) -> Server {
         (report["host"], report["template"]) = (json!("web1"), json!("shop"));
         let report = serde_json::from_value(report).unwrap();
-        let watcher = Watcher { user: "shop".to_owned(), paths: Vec::new(), report };
+        let watcher = Watcher { user: "shop".to_owned(), report, ..Watcher::default() };
         Server::new(Arc::new(watcher), 1000 * age_s, "v2", 7)
     }
 
@@ -225,6 +234,18 @@ mod tests {
             let kept = without_replaced(vec![server(age_s, old.clone()), new]);
             assert_eq!(kept.len(), count, "{old} after {age_s} s");
             assert!(kept.iter().any(|it| it.state == Current), "{old}");
+        }
+    }
+
+    #[test]
+    fn a_new_namesake_replaces_a_watcher_that_stays_cut_off() {
+        for (cut_after_s, uptime_s, count) in
+            [(Some(5), 12, 1), (Some(15), 3, 2), (Some(5), 500, 2), (None, 12, 2)]
+        {
+            let mut old = server(20, json!({"id": "a", "tried": "v1"}));
+            Arc::make_mut(&mut old.watcher).cut_after_ms = cut_after_s.map(|it| 1000 * it);
+            let new = server(1, json!({"id": "b", "tried": "v2", "uptime_ms": 1000 * uptime_s}));
+            assert_eq!(without_replaced(vec![old, new]).len(), count, "{cut_after_s:?} {uptime_s}");
         }
     }
 }

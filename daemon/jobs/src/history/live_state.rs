@@ -77,7 +77,7 @@ async fn find_servers(run: &Run, about: Option<&str>) -> Vec<Server> {
 
 pub(super) fn describe_servers(servers: &[Server]) -> Vec<String> {
     let describe = |server: &Server| {
-        let Watcher { user, paths, report } = &*server.watcher;
+        let Watcher { user, paths, report, .. } = &*server.watcher;
         let error = server.error().map(|error| format!(": {error}")).unwrap_or_default();
         format!(
             "{} renders {} from {} as {user}, and is {}{}.",

@@ -181,9 +181,14 @@ async fn values(
         user: caller_name(&call).to_owned(),
         paths: paths.iter().map(|(path, _)| path.as_str().to_owned()).collect(),
         report,
+        cut_after_ms: None,
     }));
-    let on_allowed =
-        &|| watcher.lock().take().into_iter().for_each(|it| engine.server_reports.insert(it));
+    let open_call = Mutex::new(None);
+    let on_allowed = &|| {
+        if let Some(watcher) = watcher.lock().take() {
+            *open_call.lock() = Some(engine.server_reports.insert(watcher));
+        }
+    };
     let watch = Watch {
         engine: &engine,
         call: &call,
@@ -193,7 +198,11 @@ async fn values(
         consistency,
         deny,
     };
-    let reading = watch.wait(Instant::now() + wait, &mut vec![(0, 0); names.len()]).await?;
+    let reading = watch.wait(Instant::now() + wait, &mut vec![(0, 0); names.len()]).await;
+    if let Some(open_call) = open_call.lock().take() {
+        open_call.end();
+    }
+    let reading = reading?;
     // The login was checked before the read index, and so on an older State.
     let login = call.caller.as_ref().map(|caller| login_validity::login_status(&engine, caller));
     if login != Some(WebSocketLoginValidity::Valid) {
