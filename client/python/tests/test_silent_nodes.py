@@ -1,11 +1,12 @@
 """Both clients leave a frozen master, and stay with one that is merely slow."""
 
+import socket
 import threading
 
 import pytest
 
 from stub import Hold
-from tiebeam import _protocol
+from tiebeam import Client, _protocol
 
 PATIENCE = 120
 
@@ -13,7 +14,7 @@ PATIENCE = 120
 @pytest.fixture(autouse=True)
 def _no_other_reason_to_leave(monkeypatch):
     """Only the question for the master can end a request, however slow this machine is."""
-    for name in ("FIRST_ATTEMPT_S", "ATTEMPT_S"):
+    for name in ("FIRST_ATTEMPT_S", "ATTEMPT_S", "CONNECT_S"):
         monkeypatch.setattr(_protocol, name, PATIENCE)
 
 
@@ -39,6 +40,18 @@ def test_a_call_goes_to_the_next_master_with_its_request_id(client, nodes, clust
     assert set(successor.questions) == {"/master?info_type=endpoint"}
     assert [seen.params for seen in frozen.seen] == [seen.params for seen in successor.seen]
     assert cluster.ran == ["config_set", job]
+
+
+@pytest.mark.parametrize("takes_connections", [True, False], ids=["frozen", "without power"])
+def test_a_node_is_left_before_its_handshake(nodes, arguments, takes_connections):
+    with socket.create_server(("127.0.0.1", 0), backlog=0) as silent, socket.socket() as first:
+        if not takes_connections:
+            # With its queue full, the kernel drops further attempts.
+            first.connect(silent.getsockname())
+        urls = [f"https://127.0.0.1:{silent.getsockname()[1]}", nodes[0].url]
+        with Client(urls, **{**arguments, "timeout": PATIENCE}) as client:
+            assert client.config_set("app/a", 1).ok
+    assert set(nodes[0].questions) == {"/master?info_type=endpoint"}
 
 
 @pytest.mark.parametrize("is_named", [True, False], ids=["master", "alias or follower"])

@@ -1,7 +1,6 @@
 """The two clients: the same operations, driven with blocking I/O or with asyncio.
 
-A client only performs the steps that a call yields. All decisions are made in `_protocol.py`. This
-is the only module that opens connections.
+A client only performs the steps that a call yields. All decisions are made in `_protocol.py`.
 """
 
 from __future__ import annotations
@@ -12,7 +11,6 @@ import os
 import ssl
 import time
 from collections.abc import AsyncIterator, Coroutine, Iterable, Iterator, Mapping
-from concurrent import futures
 from types import TracebackType
 from typing import Any, ClassVar, TypeVar
 
@@ -23,14 +21,14 @@ from ._calls import Calls
 from ._errors import TiebeamError
 from ._flow import Done, Emit, Flow, advance
 from ._jobs import Jobs as Jobs
-from ._names import AddressCache, LookUp, Post, look_up
+from ._names import LOOK_UP_S, AddressCache, LookUp, Post, look_up
 from ._nearby import find_cluster
 from ._pools import Pools
 from ._protocol import SILENCE_S, Pause, Protocol, Reply, Send, SendFailure, Steps
 from ._results import JobResult
 from ._target import Authority, Certificate, FileToken, PathText, arguments_from_environment, target
-from ._threads import in_background
 from ._transfer import PIECE_BYTES, Download, Upload
+from ._transport import Connection, NodeLeft, Watch
 
 T = TypeVar("T")
 AnyClient = TypeVar("AnyClient", bound="_BaseClient")
@@ -195,13 +193,10 @@ class Client(_BaseClient):
 
     asynchronous = False
 
-    _pools: Pools[httpx.Client]
+    _pools: Pools[Connection]
 
     def _open(self, tls: ssl.SSLContext) -> None:
-        def pool(arguments: dict[str, Any]) -> httpx.Client:
-            return httpx.Client(transport=httpx.HTTPTransport(**arguments), trust_env=False)
-
-        self._pools = Pools(pool, verify=tls, uds=self._socket)
+        self._pools = Pools(Connection, verify=tls, uds=self._socket)
 
     @property
     def jobs(self) -> Jobs[JobResult]:
@@ -248,36 +243,26 @@ class Client(_BaseClient):
         if isinstance(step, Pause):
             time.sleep(step.seconds)
             return None
-        if step.watch is None:
-            return self._post(step)
-        answer = in_background(lambda: self._post(step))
-        if futures.wait([answer], SILENCE_S).done:
-            return answer.result()
-        steps = step.watch()
-        left = in_background(lambda: self._watch(steps, answer))
-        futures.wait([answer, left], return_when=futures.FIRST_COMPLETED)
-        return (answer if answer.done() else left).result()
+        return self._post(step, Watch(step.watch(), self._ask) if step.watch else None, LOOK_UP_S)
 
-    def _watch(self, steps: Steps[SendFailure], answer: futures.Future[object]) -> object:
-        step = advance(steps, None)
-        while not isinstance(step, Done):
-            if answer.done():
-                return None
-            step = advance(steps, self._perform(step))
-        return step.value
+    def _ask(self, question: Send) -> object:
+        """Sends a watch's question. A slow nameserver must not hold up the request's answer."""
+        return self._post(question, None, question.connect_s)
 
-    def _post(self, step: Send) -> object:
+    def _post(self, step: Send, watch: Watch | None, look_up_s: float) -> object:
         steps = self._addresses.post(step)
         attempt = advance(steps, None)
         while not isinstance(attempt, Done):
-            attempt = advance(steps, self._attempt(attempt))
+            if isinstance(attempt, LookUp):
+                attempt = advance(steps, look_up(attempt.host, look_up_s))
+            else:
+                attempt = advance(steps, self._attempt(attempt, watch))
         return attempt.value
 
-    def _attempt(self, step: LookUp | Post) -> object:
-        if isinstance(step, LookUp):
-            return look_up(step.host)
+    def _attempt(self, step: Post, watch: Watch | None) -> object:
         request = _request_arguments(step, self._socket)
         pool = self._pools.borrow(step.send, request["url"])
+        pool.network.watch = watch
         try:
             with pool.stream(**request) as answer:
                 download = step.send.transfer
@@ -288,7 +273,10 @@ class Client(_BaseClient):
                     download.write(piece)
         except httpx.TransportError as error:
             return _send_failure(error)
+        except NodeLeft as left:
+            return left.failure
         finally:
+            pool.network.watch = None
             for expired in self._pools.give_back(pool):
                 expired.close()
         return _reply(answer)

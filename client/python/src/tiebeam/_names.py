@@ -12,9 +12,10 @@ from __future__ import annotations
 import math
 import queue
 import socket
+import sys
 import threading
 import time
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from dataclasses import dataclass
 
 import httpx
@@ -93,7 +94,7 @@ def _is_final(outcome: Reply | SendFailure) -> bool:
     return not outcome.has_no_master if isinstance(outcome, Reply) else outcome.sent
 
 
-def look_up(host: str) -> list[str] | SendFailure:
+def look_up(host: str, timeout_s: float = LOOK_UP_S) -> list[str] | SendFailure:
     """Resolves a host name in a separate thread, because `getaddrinfo` has no timeout."""
     answers: queue.SimpleQueue[list[str] | OSError] = queue.SimpleQueue()
 
@@ -104,11 +105,24 @@ def look_up(host: str) -> list[str] | SendFailure:
         except OSError as error:
             answers.put(error)
 
-    threading.Thread(target=resolve, name="tiebeam-names", daemon=True).start()
+    if not _start_thread(resolve):
+        resolve()
     try:
-        answer = answers.get(timeout=LOOK_UP_S)
+        answer = answers.get(timeout=timeout_s)
     except queue.Empty:
-        return SendFailure(f"no nameserver knew {host} in {LOOK_UP_S:.0f} s", sent=False)
+        return SendFailure(f"no nameserver knew {host} in {timeout_s:.0f} s", sent=False)
     if isinstance(answer, OSError):
         return SendFailure(f"cannot look up {host}: {answer}", sent=False)
     return answer
+
+
+def _start_thread(work: Callable[[], None]) -> bool:
+    # Up to Python 3.11, `start` waits for ever while the interpreter shuts down.
+    if sys.is_finalizing():
+        return False
+    try:
+        threading.Thread(target=work, name="tiebeam-names", daemon=True).start()
+    except RuntimeError:
+        # A function of `atexit` cannot start a thread, and neither can a process at its limit.
+        return False
+    return True

@@ -24,7 +24,7 @@ from ._protocol import Send
 
 Pool = TypeVar("Pool")
 
-_IDLE_S = 5.0
+IDLE_S = 5.0
 """httpx does not use a connection again after this time."""
 _SMALL_BYTES_MAX = 16 << 10
 """A body up to this size fits into the receive window of a node that does not read."""
@@ -84,7 +84,7 @@ class Pools(Generic[Pool]):
                 own.idle.setdefault(key, deque()).append((now, pool))
             expired = []
             for idle in own.idle.values():
-                while idle and idle[0][0] < now - _IDLE_S:
+                while idle and idle[0][0] < now - IDLE_S:
                     expired.append(idle.popleft()[1])
         return expired
 
