@@ -125,6 +125,10 @@ pub const OPEN_PROBLEMS: u32 = 23;
 /// From this feature level on, every master obeys a change freeze.
 pub const FREEZES: u32 = 23;
 
+/// The level of the previous release. Below it a master runs only what an upgrade or a running
+/// service needs, so no other job compares the cluster's level with one up to here.
+pub const FLOOR: u32 = 23;
+
 /// A simulated future feature level, one above the newest real level.
 pub const NEXT: u32 = crate::replicated_state::FEATURE_LEVEL + 1;
 

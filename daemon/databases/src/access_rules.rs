@@ -116,12 +116,6 @@ pub fn parse(rules: &[String]) -> Result<Vec<String>, String> {
     rules.iter().zip(1..).map(parse).collect()
 }
 
-/// Whether a parsed rule has a word that versions before feature level 21 refuse.
-pub fn needs_level_21(rule: &str) -> bool {
-    rule.starts_with("hostnossl ")
-        || rule.split(' ').nth(3).is_some_and(|it| SAME_NETWORKS.contains(&it))
-}
-
 /// Warnings for rules that [`parse`] has returned.
 pub fn warnings(rules: &[String]) -> Vec<String> {
     let fields = Vec::from_iter(rules.iter().map(|rule| Vec::from_iter(rule.split(' '))));

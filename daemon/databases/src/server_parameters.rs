@@ -67,11 +67,6 @@ pub fn is_library_name(name: &str) -> bool {
     name.starts_with(char::is_alphanumeric) && name.bytes().all(is_allowed)
 }
 
-/// Whether a parameter may have only some values. Before feature level 21 it may have none.
-pub fn is_allowed_by_value(name: &str) -> bool {
-    value_rule(name, "").is_some()
-}
-
 /// Returns whether the value weakens no promise, and the advice for one that does.
 fn value_rule(name: &str, value: &str) -> Option<(bool, &'static str)> {
     let value = value.to_ascii_lowercase();

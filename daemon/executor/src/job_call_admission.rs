@@ -69,17 +69,6 @@ pub struct JobCallContext {
     pub submitted: Time,
 }
 
-/// A job's parameters as its record shows them.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct RedactedJobParams {
-    /// The parameter values by name, with secrets withheld or hashed.
-    pub parameters: Map<String, Value>,
-    /// Whether any secret parameter was replaced by a salted hash. The salt is derived from the job
-    /// call's random nonce. The job's history record must then store that nonce, so that the hash
-    /// can be verified later.
-    pub has_commitment: bool,
-}
-
 /// Validates and authorizes a call. `needs` returns the rights that the job requires with these
 /// parameters. `digest` hashes the call, and must not reveal any password in it.
 ///
@@ -95,8 +84,6 @@ pub fn admit_job_call<F: FaultInjector>(
     faults: F,
 ) -> Result<AdmittedJobCall<F>, JobCallAdmissionError> {
     call_validation::check_options_fit_job(declaration, &kwargs)
-        .map_err(JobCallAdmissionError::Malformed)?;
-    call_validation::check_options_fit_feature_level(declaration, &kwargs, state.feature_level)
         .map_err(JobCallAdmissionError::Malformed)?;
     let params = call_validation::check_params(declaration, &kwargs.params)
         .map_err(JobCallAdmissionError::Malformed)?;
@@ -126,9 +113,7 @@ pub fn admit_job_call<F: FaultInjector>(
             digest(&call.into_iter().chain(options.into_iter().flatten()).collect())
         }
     };
-    let saves_plan = kwargs.dry_run
-        && declaration.kind != Kind::Read
-        && state.feature_level >= feature_level::CHANGE_CONTROL;
+    let saves_plan = kwargs.dry_run && declaration.kind != Kind::Read;
     let controls = ChangeControl {
         call_digest: (saves_plan || kwargs.plan.is_some())
             .then(|| digest(&json!([declaration.name, params, kwargs.confirm_within_s]))),
@@ -189,12 +174,12 @@ impl<F: FaultInjector> AdmittedJobCall<F> {
         &self,
         state: &State,
         commit: impl Fn(&str, &[u8]) -> Result<String, E>,
-    ) -> Result<RedactedJobParams, E> {
+    ) -> Result<Params, E> {
         let mut concealed = (self.declaration.extra_secrets)(state, &self.params);
         if concealed.is_empty() {
             concealed = (self.declaration.suspect_params)(state, &self.params);
         }
-        let mut redacted = RedactedJobParams::default();
+        let mut redacted = Params::new();
         for (name, value) in &self.params {
             let param = self.declaration.find_param(name);
             let value = match param.map_or(Redaction::Open, |param| param.secrecy) {
@@ -202,11 +187,10 @@ impl<F: FaultInjector> AdmittedJobCall<F> {
                 Redaction::Open if !concealed.contains(&name.as_str()) => value.clone(),
                 Redaction::Password => json!({"secret": "withheld"}),
                 Redaction::Open | Redaction::Secret => {
-                    redacted.has_commitment = true;
                     json!({"secret": commit(name, &canonical::to_vec(value))?})
                 }
             };
-            redacted.parameters.insert(name.clone(), value);
+            redacted.insert(name.clone(), value);
         }
         Ok(redacted)
     }
@@ -217,18 +201,13 @@ impl<F: FaultInjector> AdmittedJobCall<F> {
         &self,
         state: &State,
         (master, term): (u32, u64),
-        redacted: RedactedJobParams,
+        redacted: Params,
         inputs: Option<String>,
     ) -> JobSubmission {
         let declaration = self.declaration;
         let default_s = || general_settings::integer_setting(&state.config, "jobs", "deadline_s");
         let declared_s = declaration.declared_deadline_s(state, &self.params);
         let deadline_s = self.kwargs.deadline_s.or(declared_s).unwrap_or_else(default_s);
-        // Store the call's random nonce in the job's history record even if the job has no secrets.
-        // When a record is pruned, the history keeps the record's hash. Without a random part,
-        // somebody could recover a short pruned record by hashing guesses until one matches.
-        let stores_nonce =
-            redacted.has_commitment || state.feature_level >= feature_level::RECORDED;
         JobSubmission {
             name: Arc::from(declaration.name),
             kind: declaration.kind,
@@ -236,8 +215,10 @@ impl<F: FaultInjector> AdmittedJobCall<F> {
             credential_revision: state.user_entry_revision(&self.user).unwrap_or(0),
             reason: self.kwargs.reason.clone(),
             mode: self.mode(),
-            parameters: Arc::new(redacted.parameters),
-            nonce: stores_nonce.then(|| self.nonce.clone()),
+            parameters: Arc::new(redacted),
+            // A pruned record keeps its hash. Without a random part, somebody could recover a short
+            // record by hashing guesses until one matches.
+            nonce: Some(self.nonce.clone()),
             inputs,
             request: self.request.clone(),
             request_key: self.idempotency_key(),

@@ -4,12 +4,14 @@
 //! that before it runs a stored job. The log could not carry it, because the next master would die
 //! before the entry is committed. [`crash_loop`] has the rule.
 
+use super::upgrade_floor;
 use crate::engine::Engine;
 use crate::engine::peer_request::{PeerRequest, Refusal, Route};
 use futures_util::future::join_all;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tiebeam_core::Job;
+use tiebeam_core::job::wait::Wait;
 use tiebeam_executor::crash_loop::{self, Death, Position, Verdict};
 use tiebeam_executor::job_function_driver::JobStopReason;
 use tiebeam_proto::Outcome;
@@ -46,9 +48,12 @@ fn is_inherited(engine: &Engine, job: &Job) -> bool {
     job.record.scheduling.term < engine.role.borrow().term
 }
 
-/// Whether safe mode keeps this job from starting or going on.
-pub(super) fn is_held(engine: &Engine, job: &Job) -> bool {
-    engine.is_in_safe_mode() && is_inherited(engine, job)
+/// What keeps this job from starting or going on, if the master does.
+pub(super) fn pause_of(engine: &Engine, job: &Job) -> Option<Wait> {
+    if engine.is_in_safe_mode() && is_inherited(engine, job) {
+        return Some(Wait::SafeMode);
+    }
+    upgrade_floor::is_paused(&engine.applied.state(), job).then_some(Wait::Upgrade)
 }
 
 #[derive(Default)]
@@ -92,7 +97,7 @@ impl CrashGuard {
                 let text = format!("{deaths} masters died while they planned this job");
                 return Clearance::End(JobStopReason { outcome: Outcome::Failed, text });
             }
-            if is_held(engine, job) {
+            if pause_of(engine, job).is_some() {
                 let live = engine.applied.state().jobs.get(&job.sequence).cloned();
                 if let Some(by) = live.as_ref().and_then(|job| job.cancel.as_deref()) {
                     return Clearance::End(JobStopReason::cancelled(by));

@@ -13,7 +13,7 @@ pub fn wait_of(engine: &Engine, id: &str, viewer: &Visibility) -> Option<Wait> {
     let offline = || nodes(Awaited::End).find(|node| engine.cluster.is_offline(*node));
     state
         .wait_of(job, viewer)
-        .or_else(|| crash_guard::is_held(engine, job).then_some(Wait::SafeMode))
+        .or_else(|| crash_guard::pause_of(engine, job))
         .or_else(|| offline().map(|node| Wait::Node { node, name: state.node_name(node) }))
         .or_else(|| nodes(Awaited::Slot).next().map(|node| Wait::Slot { node }))
 }

@@ -28,3 +28,4 @@ pub mod scheduled_run;
 pub mod scheduler;
 pub mod submit;
 pub mod unrecorded_read;
+pub mod upgrade_floor;

@@ -5,9 +5,7 @@ use super::environment::{DaemonJobEnvironment, JobExecutionIdentity};
 use crate::engine::Engine;
 use serde_json::json;
 use std::sync::Arc;
-use tiebeam_core::job::call_validation::{
-    CallOptions, check_options_fit_feature_level, check_options_fit_job,
-};
+use tiebeam_core::job::call_validation::{CallOptions, check_options_fit_job};
 use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::saved_plans::{SavedPlanRef, plan_mismatch_error, unknown_plan_error};
 use tiebeam_executor::job_call_admission::AdmittedJobCall;
@@ -29,7 +27,6 @@ pub(super) fn resolve_saved_plan(
 ) -> Result<Option<SavedPlanRef>, RpcError> {
     let Some(id) = kwargs.plan.clone() else { return Ok(None) };
     check_options_fit_job(declaration, kwargs)?;
-    check_options_fit_feature_level(declaration, kwargs, engine.applied.state().feature_level)?;
     let environment = DaemonJobEnvironment::new(engine.clone(), JobExecutionIdentity::default());
     let record = saved_plan_records::find_plan(&environment, &id)
         .filter(|record| engine.job_visibility_for_user(user).owns_job(&record.user, &record.job))

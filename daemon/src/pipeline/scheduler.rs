@@ -44,7 +44,8 @@ pub async fn run_scheduler(engine: Arc<Engine>) {
     let scheduler = SharedScheduler::default();
     let guard = Arc::new(CrashGuard::default());
     let is_held = |job| {
-        engine.applied.state().jobs.get(&job).is_some_and(|job| crash_guard::is_held(&engine, job))
+        let state = engine.applied.state();
+        state.jobs.get(&job).is_some_and(|job| crash_guard::pause_of(&engine, job).is_some())
     };
     let mut due = engine.applied.watch_due_work();
     let mut role = engine.role.clone();

@@ -5,7 +5,7 @@
 //! the checks, the work runs in its own task, so a client that disconnects does not interrupt it.
 
 use super::admission::{Origin, admit};
-use super::{admission_limits, job_function_runner, saved_plan_lookup};
+use super::{admission_limits, job_function_runner, saved_plan_lookup, upgrade_floor};
 use crate::background::membership::cluster_key_rotation;
 use crate::engine::Engine;
 use crate::features::DueJob;
@@ -121,6 +121,7 @@ pub async fn start_job(
         }
         return Ok(AcceptedJob { id, record: None });
     }
+    upgrade_floor::check(engine, &state, &call)?;
     (job.declaration.state_check)(&state, calling_user_and_time(engine, &call.user), &call.params)
         .map_err(|error| saved_plan_lookup::as_stale_plan_error(&call, error))?;
     admission_limits::check_admission_limits(engine, &state, &call)?;

@@ -241,43 +241,6 @@ fn parse_reason(value: &Value) -> Result<Option<String>, RpcError> {
     }
 }
 
-/// Refuses the call options that the cluster's feature level does not support yet, because a node
-/// with an older version could misinterpret them.
-pub fn check_options_fit_feature_level(
-    declaration: &Declaration,
-    kwargs: &CallOptions,
-    level: u32,
-) -> Result<(), RpcError> {
-    if kwargs.not_before.is_some() && level < feature_level::FIRMWARE {
-        return Err(RpcError::not_in_this_version("not_before"));
-    }
-    if kwargs.start_within_s.is_some()
-        && kwargs.not_before.is_none()
-        && level < feature_level::QUEUES
-    {
-        return Err(RpcError::not_in_this_version("start_within_s"));
-    }
-    if level >= feature_level::CHANGE_CONTROL {
-        return Ok(());
-    }
-    // Below the feature level `CHANGE_CONTROL`, a node with an older daemon version may become
-    // master and run this job. Among action jobs (kind `act`), such a version implements dry runs
-    // only for device and firmware jobs, and would run the others for real. So refuse dry runs of
-    // those others.
-    let had_preview = declaration.has_preview && declaration.since_level < feature_level::DATABASES;
-    if kwargs.dry_run && declaration.kind == Kind::Act && !had_preview {
-        let message = format!("{} has no dry run", declaration.name);
-        return Err(RpcError { message, ..RpcError::not_in_this_version("dry_run") });
-    }
-    if kwargs.plan.is_some() {
-        return Err(RpcError::not_in_this_version("plan"));
-    }
-    if kwargs.confirm_within_s.is_some() {
-        return Err(RpcError::not_in_this_version("confirm_within_s"));
-    }
-    Ok(())
-}
-
 /// Checks the kwargs that depend on the job's kind and declaration.
 pub fn check_options_fit_job(
     declaration: &Declaration,

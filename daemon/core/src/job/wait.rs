@@ -37,6 +37,8 @@ pub enum Wait {
         name: String,
     },
     SafeMode,
+    /// A member has a release before the previous one.
+    Upgrade,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -68,6 +70,7 @@ impl fmt::Display for Wait {
             }
             Wait::Node { name, .. } => write!(out, "{name}, which is offline"),
             Wait::SafeMode => out.write_str("the end of the master's safe mode"),
+            Wait::Upgrade => out.write_str("the upgrade of all nodes"),
             Wait::Lock { lock, state, blocker } => {
                 match blocker {
                     Some(Blocker { job, name: Some(name), user: Some(user), .. }) => {

@@ -45,20 +45,6 @@ pub struct FirmwareImageMetadata {
     pub wait_s: u16,
 }
 
-/// JSON pointers to the image fields that nodes of older versions cannot read. These fields are
-/// refused until the cluster's feature level shows that every node supports vendor catalogs.
-pub const CATALOG_FIELDS: [&str; 9] = [
-    "/bmc_keeps_previous",
-    "/catalog",
-    "/compare",
-    "/evacuate",
-    "/fits/classes",
-    "/fits/pci",
-    "/fits/systems",
-    "/released",
-    "/restart_if_staged",
-];
-
 /// The method for comparing a device's firmware version with an image's version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]

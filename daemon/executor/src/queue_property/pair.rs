@@ -4,9 +4,7 @@ use super::model::{Call, DEFAULT_DEADLINE_S, JobKind, Model, Phase};
 use super::{USERS, causes};
 use crate::LocalLeadershipStatus;
 use crate::fault_injection::NoFaults;
-use crate::job_call_admission::{
-    AdmittedJobCall, JobCallContext, RedactedJobParams, admit_job_call,
-};
+use crate::job_call_admission::{AdmittedJobCall, JobCallContext, admit_job_call};
 use crate::scheduler::{JobScheduler, JobSchedulerAction, JobSchedulerInput, POLL_INTERVAL_US};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -147,7 +145,7 @@ impl Pair {
         let Some(admitted) = admitted else { return };
         let is_at_once = admitted.fits_single_entry(&self.state);
         assert_eq!(is_at_once, self.model.submit(call), "case {case}: runs at once: {call:?}");
-        let (master, params) = ((11, self.state.term), RedactedJobParams::default());
+        let (master, params) = ((11, self.state.term), Default::default());
         let submission = admitted.build_submission(&self.state, master, params, None);
         if is_at_once {
             let times = (self.now(), self.now());

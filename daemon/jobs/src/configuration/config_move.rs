@@ -87,7 +87,7 @@ fn check_secrets(run: &Run, args: &MoveArgs, value: &Value) -> Result<(), JobErr
     Err(JobError::Declined(format!(
         "no schema marks the new path of a secret: {}. Before you move it, {}",
         list_some(&unmarked, 20),
-        marking_advice(run, &unmarked)
+        marking_advice(&unmarked)
     )))
 }
 

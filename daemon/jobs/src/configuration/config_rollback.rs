@@ -66,7 +66,6 @@ pub(super) fn narrow_locks(run: &Run, is_deferred: bool) -> Option<Vec<PathLock>
     let declared = locks(&state, run.params());
     if is_deferred
         || Args::read(run.params()).path.depth() > 1
-        || state.feature_level < feature_level::QUEUES
         || !state.has_lock_conflict(&declared)
     {
         return None;

@@ -54,13 +54,6 @@ pub(crate) static JOB: Job = Job {
             let secrets = secret_paths(params).ok().filter(|_| !params.contains_key("schema"));
             marking_permits(state, caller, &secrets.unwrap_or_default())
         }),
-        // An older master would find no `schema`, and remove the present one.
-        state_check: |state, _, params| {
-            if params.contains_key("secrets") && state.feature_level < SECRET_LISTS {
-                return Err(RpcError::not_in_this_version("secrets"));
-            }
-            Ok(())
-        },
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(config_schema_set(run)),

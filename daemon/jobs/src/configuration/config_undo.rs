@@ -50,12 +50,6 @@ pub(crate) static JOB: Job = Job {
                 .collect()
         },
         since_level: feature_level::PER_NODE,
-        state_check: |state, _, params| {
-            if Args::read(params).secrets && state.feature_level < feature_level::KEPT_SECRETS {
-                return Err(RpcError::not_in_this_version("secrets"));
-            }
-            Ok(())
-        },
         scope: Some(|state, caller, params| covering_permits("config_undo", state, caller, params)),
         ..Declaration::MODIFY
     },
@@ -68,7 +62,7 @@ pub(super) fn narrow_locks(run: &Run, is_deferred: bool) -> Option<Vec<PathLock>
         return Some(Vec::new());
     }
     let mut paths = changed_leaves(&run.history().record_of_revision(revision).ok()??.change);
-    paths.retain(|at| jobs_needed_to_undo(run, at.section()).is_some());
+    paths.retain(|at| jobs_needed_to_undo(at.section()).is_some());
     if permitted_paths(run, "config_undo")
         .is_some_and(|own| !paths.iter().all(|at| at.is_within(&own)))
     {
@@ -110,7 +104,7 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
     }
     let mut undo = Undo { run: &run, sealed, has_secrets: args.secrets, left_out: Vec::new() };
     for at in paths {
-        let Some(jobs) = jobs_needed_to_undo(&run, at.section()) else {
+        let Some(jobs) = jobs_needed_to_undo(at.section()) else {
             let section = config::sections::SECTIONS.iter().find(|it| it.name == at.section());
             let remedy = section.and_then(|it| it.changed_by).map(|jobs| format!("; use {jobs}"));
             undo.left_out.push(format!("{at}: is not taken back{}", remedy.unwrap_or_default()));
@@ -223,8 +217,8 @@ pub(super) fn changed_leaves(changes: &[Change]) -> Vec<ConfigPath> {
 }
 
 /// The jobs that the caller must be allowed to run. `None` if undo leaves the section alone.
-fn jobs_needed_to_undo(run: &Run, section: &str) -> Option<&'static [&'static str]> {
-    if section == templates::SECTION && run.state().feature_level >= feature_level::SITE_SAFETY {
+fn jobs_needed_to_undo(section: &str) -> Option<&'static [&'static str]> {
+    if section == templates::SECTION {
         return Some(&["template_set", "template_remove"]);
     }
     let mut sections = config::sections::sections_allowing_rollback();

@@ -132,7 +132,7 @@ pub(super) fn warn_of_missing_marks(run: &Run) {
             "no schema marks this secret any more, so its next value would be stored in clear: \
              {}. Before you change it, {}",
             list_some(&unmarked, 20),
-            marking_advice(run, &unmarked)
+            marking_advice(&unmarked)
         ));
     }
 }

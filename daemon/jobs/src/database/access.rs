@@ -23,20 +23,6 @@ pub(super) fn parse_rules(params: &Params) -> Result<Option<Vec<String>>, RpcErr
     rules.transpose().map_err(|why| RpcError::invalid(Args::access.name, why))
 }
 
-/// An older node would admit everybody.
-pub(super) fn check_level(state: &State, params: &Params) -> Result<(), RpcError> {
-    if state.feature_level < feature_level::LIFECYCLE
-        && parse_rules(params)?.iter().flatten().any(|rule| access_rules::needs_level_21(rule))
-    {
-        return Err(RpcError::not_in_this_version(Args::access.name));
-    }
-    let given = Args::PARAMS.iter().find(|param| params.contains_key(param.name));
-    match given.filter(|_| state.feature_level < feature_level::SITE_SAFETY) {
-        Some(param) => Err(RpcError::not_in_this_version(param.name)),
-        None => Ok(()),
-    }
-}
-
 /// Puts the job's parameters into `config`, and returns warnings.
 pub(super) async fn configure(
     requester: &VolumeRequester<'_>,

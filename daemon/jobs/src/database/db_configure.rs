@@ -67,19 +67,7 @@ pub(crate) static JOB: Job = Job {
             major_upgrade::version_param(params)?;
             parameter_checks::check_common_params(params)
         },
-        state_check: |state, _, params| {
-            if Args::read(params).version.is_some() && state.feature_level < feature_level::BACKUPS
-            {
-                return Err(RpcError::not_in_this_version("version"));
-            }
-            if Args::read(params).new_superuser_password
-                && state.feature_level < feature_level::ROTATION
-            {
-                return Err(RpcError::not_in_this_version("new_superuser_password"));
-            }
-            access::check_level(state, params)?;
-            database_lookup::find_database(state, params).map(drop)
-        },
+        state_check: |state, _, params| database_lookup::find_database(state, params).map(drop),
         has_preview: true,
         ..database_lookup::RESTART
     },

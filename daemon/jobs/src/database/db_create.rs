@@ -73,12 +73,6 @@ pub(crate) static JOB: Job = Job {
         locks: |_, params| vec![PathLock::write(directories_lock_path(database_name(params)))],
         precheck: db_create_checks::check_params,
         state_check: |state, _, params| {
-            if Args::read(params).locale.is_some()
-                && state.feature_level < feature_level::SITE_SAFETY
-            {
-                return Err(RpcError::not_in_this_version("locale"));
-            }
-            access::check_level(state, params)?;
             db_create_checks::check_database_name(state, params)?;
             data_volume_access::find_volume(state, params, VOLUME_FIELDS).map(drop)
         },

@@ -278,9 +278,7 @@ async fn db_restore(run: Run) -> Result<Value, JobError> {
         seed: InitOptions::for_database(&resolved, run.job_id(), backup.version),
         archive: backup.archive,
         label: backup.label,
-        // During an upgrade, every master must build the same command.
-        is_of_namesake: run.state().feature_level >= tiebeam_core::feature_level::LIFECYCLE
-            && backup.database == resolved.name
+        is_of_namesake: backup.database == resolved.name
             && backup.database_id != resolved.config.id,
         source: backup.database,
         target,

@@ -66,9 +66,7 @@ pub(super) async fn prepare_restore(
     resolved: &ResolvedDatabase,
 ) -> Result<bool, JobError> {
     let run = database.run;
-    if !database_lookup::SharedArgs::read(run.params()).force
-        || run.state().feature_level < SITE_SAFETY
-    {
+    if !database_lookup::SharedArgs::read(run.params()).force {
         return Ok(false);
     }
     let find_nodes = async {

@@ -116,13 +116,6 @@ pub(super) async fn check_libraries(
     version: u32,
     libraries: &[String],
 ) -> Result<(), JobError> {
-    if let Some(name) = libraries.first()
-        && requester.run.state().feature_level < tiebeam_core::feature_level::SITE_SAFETY
-    {
-        return Err(JobError::Declined(format!(
-            "the library {name} needs this version on all nodes"
-        )));
-    }
     let obstacles = software_obstacles(requester, nodes, version, (libraries, &[])).await;
     if obstacles.is_empty() { Ok(()) } else { Err(JobError::Declined(obstacles.join(".\n"))) }
 }

@@ -8,9 +8,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::job::declaration::{Param, Params};
 use tiebeam_databases::node_requests::NodeOperation;
-use tiebeam_databases::server_parameters::{
-    PostgresParameterValue, is_allowed_by_value, parse_parameters,
-};
+use tiebeam_databases::server_parameters::{PostgresParameterValue, parse_parameters};
 use tiebeam_proto::RpcError;
 
 const MEMORY_BYTES_MIN: u64 = 64 << 20;
@@ -64,11 +62,6 @@ impl PostgresParameterValidator<'_> {
         let mut parameters = BTreeMap::from_iter(values);
         if parameters.is_empty() {
             return Ok(parameters);
-        }
-        if requester.run.state().feature_level < tiebeam_core::feature_level::LIFECYCLE
-            && let Some(name) = parameters.keys().find(|name| is_allowed_by_value(name))
-        {
-            return Err(JobError::Declined(format!("{name} needs this version on all nodes")));
         }
         let is_md5 = |method: &String| method.eq_ignore_ascii_case("md5");
         if parameters.get("password_encryption").is_some_and(is_md5) {

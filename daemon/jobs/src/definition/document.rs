@@ -184,10 +184,7 @@ pub(super) fn refusal(label: &str, error: RpcError) -> RpcError {
     RpcError { hint: error.hint, ..problem(format!("{label}: {}", error.message)) }
 }
 
-pub(super) fn check_name<'a>(state: &State, name: Option<&'a str>) -> Result<&'a str, RpcError> {
-    if state.feature_level < feature_level::LIFECYCLE {
-        return Err(RpcError::not_in_this_version(NAME_KEY));
-    }
+pub(super) fn check_name(name: Option<&str>) -> Result<&str, RpcError> {
     let wrong = || RpcError::invalid(NAME_KEY, "give up to 63 letters, digits, `.`, `_` and `-`");
     name.filter(|name| is_valid_identifier(name, 63)).ok_or_else(wrong)
 }
@@ -210,8 +207,7 @@ impl<'a> Definition<'a> {
         let mut parsed = Definition { secrets, prune, ..Definition::default() };
         for (name, content) in definition.into_iter().flatten() {
             if name == NAME_KEY {
-                parsed.name =
-                    Some(check_name(state, content.as_str()).map_err(|it| refusal(name, it))?);
+                parsed.name = Some(check_name(content.as_str()).map_err(|it| refusal(name, it))?);
                 continue;
             }
             if name == CLUSTER_KEY {

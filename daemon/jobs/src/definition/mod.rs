@@ -54,7 +54,7 @@ pub(crate) static EXPORT: Job = Job {
         params: ExportArgs::PARAMS,
         state_check: |state, _, params| match ExportArgs::read(params).name {
             None => Ok(()),
-            name => document::check_name(state, name).map(drop),
+            name => document::check_name(name).map(drop),
         },
         scope: Some(|state, caller, _| definition_permits("cluster_export", state, caller)),
         since_level: SITE_SAFETY,

@@ -83,12 +83,10 @@ fn check_params(state: &State, params: &Params) -> Result<(), RpcError> {
     args.profile
         .map(|profile| find_entry(&profiles, ("profile", "profile"), profile))
         .transpose()?;
-    match (args.add, args.profile.and(Some("profile")).or(args.names.and(Some("names")))) {
-        (true, _) if state.feature_level < feature_level::FIRMWARE => {
-            return Err(RpcError::not_in_this_version("add"));
-        }
-        (false, Some(key)) => return Err(RpcError::invalid(key, "give `add: true`, too")),
-        _ => {}
+    if !args.add
+        && let Some(key) = args.profile.and(Some("profile")).or(args.names.and(Some("names")))
+    {
+        return Err(RpcError::invalid(key, "give `add: true`, too"));
     }
     names
         .iter()

@@ -37,14 +37,7 @@ pub(crate) static JOB: Job = Job {
             1..=HOLD_WHY_BYTES_MAX => Ok(()),
             _ => Err(RpcError::invalid("why", format!("give 1 to {HOLD_WHY_BYTES_MAX} bytes"))),
         },
-        state_check: |state, caller, params| {
-            if Args::read(params).strict == Some(true)
-                && state.feature_level < feature_level::SITE_SAFETY
-            {
-                return Err(RpcError::not_in_this_version("strict"));
-            }
-            shared_params::check_device_selectors(state, caller, params)
-        },
+        state_check: shared_params::check_device_selectors,
         since_level: feature_level::ACTS,
         ..Declaration::MODIFY
     },

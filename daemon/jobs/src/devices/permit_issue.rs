@@ -76,20 +76,10 @@ const MAY_HELP: &str = "for devices: device_status, device_reboot[/maintenance o
 
 /// Validates the parameters of a permit that covers config paths instead of devices, and adds
 /// `paths` and `reveal` to `permit`.
-fn parse_path_permit(state: &State, params: &Params, permit: Permit) -> Result<Permit, RpcError> {
+fn parse_path_permit(params: &Params, permit: Permit) -> Result<Permit, RpcError> {
     let args = Args::read(params);
-    if state.feature_level < feature_level::API_TOKENS {
-        return Err(RpcError::not_in_this_version("paths"));
-    }
     if let Some(name) = args.devices.and(Some("devices")).or(args.uses.and(Some("uses"))) {
         return Err(RpcError::invalid(name, "a permit for `paths` does not have it"));
-    }
-    if permit.bytes_max.is_some() && state.feature_level < feature_level::SITE_SAFETY {
-        return Err(RpcError::not_in_this_version("bytes_max"));
-    }
-    let has_team_job = permit.may.iter().any(|may| TEAM_JOBS.contains(&may.as_str()));
-    if has_team_job && state.feature_level < feature_level::TEAM_PERMITS {
-        return Err(RpcError::not_in_this_version("may"));
     }
     let jobs = [&config_path_permits::JOBS[..], &TEAM_JOBS, &DEFINITION_JOBS].concat();
     if permit.may.is_empty() || !permit.may.iter().all(|may| jobs.contains(&may.as_str())) {
@@ -106,13 +96,10 @@ fn parse_path_permit(state: &State, params: &Params, permit: Permit) -> Result<P
     let given = args.paths.unwrap_or_default().to_vec();
     let paths = given.iter().map(parse).collect::<Option<Vec<_>>>().filter(|all| !all.is_empty());
     let paths = paths.ok_or_else(|| RpcError::invalid("paths", "give paths such as app/web"))?;
-    if permit.may.iter().any(|may| DEFINITION_JOBS.contains(&may.as_str())) {
-        if state.feature_level < feature_level::SITE_SAFETY {
-            return Err(RpcError::not_in_this_version("may"));
-        }
-        if !paths.iter().any(|path| path == "app") {
-            return Err(whole_definition_error());
-        }
+    if permit.may.iter().any(|may| DEFINITION_JOBS.contains(&may.as_str()))
+        && !paths.iter().any(|path| path == "app")
+    {
+        return Err(whole_definition_error());
     }
     Ok(Permit { devices: Vec::new(), paths, reveal, ..permit })
 }
@@ -135,14 +122,11 @@ fn parse_permit(state: &State, caller: Caller<'_>, params: &Params) -> Result<Pe
         free: args.free,
         ..Permit::default()
     };
-    if permit.free && state.feature_level < feature_level::FREE_PERMITS {
-        return Err(RpcError::not_in_this_version("free"));
-    }
     if state.config.get_by_segments(&permit.holder_config_path()).is_none() {
         return Err(RpcError::invalid("to", "name a user, or group:g; see user_list, group_list"));
     }
     if args.paths.is_some() {
-        return parse_path_permit(state, params, permit);
+        return parse_path_permit(params, permit);
     }
     if args.reveal {
         return Err(RpcError::invalid("reveal", "only a permit for `paths` has it"));
@@ -199,7 +183,7 @@ async fn permit_issue(run: Run) -> Result<Value, JobError> {
     }
     permit.until =
         permit.expires_us.map(|us| Time(run.clock().now().0.saturating_add_unsigned(us)));
-    permit.created = (state.feature_level >= feature_level::SITE_SAFETY).then(|| run.clock().now());
+    permit.created = Some(run.clock().now());
     if permit.free {
         run.warn(crate::shared::free_permits::describe(&permit));
     }

@@ -16,16 +16,6 @@ use tiebeam_devices::inventory::DeviceLineNumbers;
 use tiebeam_devices::registry::{DeviceRegistry, DeviceRegistrySection};
 use tiebeam_proto::RpcError;
 
-/// Device fields, each with the feature level that it requires. A master of an older version could
-/// not read a registry entry that has these fields.
-const NEWER_FIELDS: [(&str, u32); 5] = [
-    ("/host", feature_level::FIRMWARE),
-    ("/look_s", feature_level::FIRMWARE),
-    ("/repin", feature_level::FIRMWARE),
-    ("/pdu/off_oid", feature_level::MAKERS),
-    ("/pdu/status", feature_level::MAKERS),
-];
-
 #[derive(Default)]
 pub(crate) struct DeviceRegistryEditSummary {
     /// The names of the entries that the edit affects.
@@ -115,22 +105,6 @@ pub(crate) fn validate_edit(registry: &DeviceRegistry, state: &State) -> Result<
         let is_moved = |field: &&str| conflicts_with_job_hold(state, name, field, &entry[field]);
         if let Some(field) = ["host", "node"].into_iter().find(is_moved) {
             return Err(RpcError::invalid(field, format!("a job holds {name}; see device_return")));
-        }
-    }
-    if state.feature_level < feature_level::LIFECYCLE
-        && registry.programs.values().any(|program| program.get("params").is_some())
-    {
-        return Err(RpcError::not_in_this_version("params"));
-    }
-    let ladders = registry.devices.values().chain(registry.profiles.values());
-    let mut steps = ladders.filter_map(|entry| entry["ladder"].as_array()).flatten();
-    if state.feature_level < feature_level::SHUTDOWN_STEP && steps.any(|step| step == "shutdown") {
-        return Err(RpcError::not_in_this_version("ladder"));
-    }
-    for (pointer, level) in NEWER_FIELDS {
-        let mut entries = registry.devices.values().chain(registry.profiles.values());
-        if state.feature_level < level && entries.any(|entry| entry.pointer(pointer).is_some()) {
-            return Err(RpcError::not_in_this_version(&pointer[1..]));
         }
     }
     Ok(())

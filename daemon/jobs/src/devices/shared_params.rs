@@ -55,14 +55,6 @@ pub(crate) fn names_sinfo(params: &Params) -> bool {
     split_selectors(&device_selectors(params)).any(|item| item.trim_start_matches('!') == SINFO)
 }
 
-/// A master of an older version could not resolve `group:sinfo` for an action.
-pub(crate) fn check_sinfo_is_known(state: &State, params: &Params) -> Result<(), RpcError> {
-    match names_sinfo(params) && state.feature_level < feature_level::SLURM_WATCH {
-        true => Err(RpcError::invalid("devices", "`group:sinfo` needs 0.1.6 on all nodes")),
-        false => Ok(()),
-    }
-}
-
 /// The devices that have a reason in Slurm. An unreachable controller must not look like none.
 pub(crate) fn sinfo_group(
     reports: &BTreeMap<String, Result<DeviceCheckReport, Failure>>,

@@ -157,9 +157,6 @@ fn check_headers(
                 .hint("give `headers` again, or an empty text to remove them"))
         }
         None | Some("") => Ok(()),
-        Some(_) if state.feature_level < feature_level::LIFECYCLE => {
-            Err(RpcError::not_in_this_version("headers"))
-        }
         Some(_) if matches!(form, NotificationFormat::Mail | NotificationFormat::Lines) => {
             Err(refuse("only a feed to a URL has headers"))
         }
@@ -182,13 +179,6 @@ fn check_field_rules(
         .map(NotificationFeedFilter::deserialize)
         .transpose()
         .map_err(|why| RpcError::invalid("what", why))?;
-    let has_recipients =
-        form == NotificationFormat::Mail && args.to.is_some_and(|to| to.contains(','));
-    if state.feature_level < feature_level::ACCOUNTS
-        && (has_recipients || args.from.filter(|it| !it.is_empty()).is_some())
-    {
-        return Err(RpcError::not_in_this_version(if has_recipients { "to" } else { "from" }));
-    }
     let rules = [
         (
             args.from.filter(|it| !it.is_empty()).is_none_or(is_mail_address),
@@ -257,16 +247,6 @@ fn updated_feed_filter(
     form: NotificationFormat,
 ) -> Result<Value, RpcError> {
     let mut what = Args::read(params).what.cloned().unwrap_or_default();
-    let mut kinds = what["kinds"].as_array().into_iter().flatten();
-    if state.feature_level < feature_level::CHECKPOINTS
-        && kinds.any(|kind| kind == "access" || kind == "checkpoint")
-    {
-        return Err(RpcError::not_in_this_version("what"));
-    }
-    if state.feature_level < feature_level::FEED_PARTS {
-        let is_given = what.get("parts").is_some();
-        return if is_given { Err(RpcError::not_in_this_version("what")) } else { Ok(what) };
-    }
     let parts = match configured_feeds(state).get(feed_config::feed_name_param(params)) {
         None => form.is_human_readable().then_some(false),
         Some(_) if what.is_null() => None,

@@ -84,10 +84,6 @@ pub fn check(state: &State, registry: &DeviceRegistry, params: &Params) -> Resul
     if shared_job_params::SharedArgs::read(params).filter.is_none() {
         return Ok(());
     }
-    // A master of an older version would take the job over, and ignore its filter.
-    if state.feature_level < feature_level::SITE_SAFETY {
-        return Err(RpcError::not_in_this_version("filter"));
-    }
     let Filter { groups, partitions, types, .. } = Filter::parse(params)?;
     let entries = || registry.devices.values();
     let labels = |name| entries().filter_map(move |entry| entry["labels"][name].as_str());

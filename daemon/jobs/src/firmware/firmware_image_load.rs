@@ -77,13 +77,10 @@ fn build_import_request(state: &State, params: &Params) -> Result<FirmwareImport
     let mut load = FirmwareImportRequest {
         from: from.to_owned(),
         bare: parse_raw_image_params(params)?,
-        sha256: parse_sha256(state, params)?,
+        sha256: parse_sha256(params)?,
         known_catalogs: BTreeSet::from_iter(catalogs).into_iter().collect(),
         ..FirmwareImportRequest::default()
     };
-    if let Some((_, fields)) = &load.bare {
-        image_and_plan_lookup::check_image_fields_supported(state, fields)?;
-    }
     let is_catalog = from.to_lowercase().trim_end_matches(".gz").ends_with(".xml");
     let reject = |why: &str| Err(RpcError::invalid("from", why));
     match from.split_once("://") {
@@ -122,13 +119,8 @@ fn build_import_request(state: &State, params: &Params) -> Result<FirmwareImport
     Ok(load)
 }
 
-fn parse_sha256(state: &State, params: &Params) -> Result<Option<String>, RpcError> {
+fn parse_sha256(params: &Params) -> Result<Option<String>, RpcError> {
     let Some(hex) = Args::read(params).sha256 else { return Ok(None) };
-    // Refuse the parameter `sha256` until all nodes support it. A node with an older version would
-    // import the file without verifying the checksum.
-    if state.feature_level < feature_level::MAKERS {
-        return Err(RpcError::not_in_this_version("sha256"));
-    }
     if hex.len() != 64 || !hex.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Err(RpcError::invalid("sha256", "give 64 hex digits, as sha256sum prints them"));
     }
@@ -185,9 +177,6 @@ async fn import_and_replicate(run: &Run) -> Result<FirmwareImportResult, JobErro
     let mut load = build_import_request(&run.state(), run.params())?;
     let mut loaded = import_on_any_node(run, &load).await?;
     if loaded.needs_selection {
-        if run.state().feature_level < feature_level::MAKERS {
-            return Err(RpcError::not_in_this_version("from").into());
-        }
         load.selection =
             Some(Box::pin(dell_catalog_selection::build_package_selection(run)).await?);
         loaded = import_on_any_node(run, &load).await?;
@@ -247,21 +236,8 @@ fn find_duplicate_image<'a>(
 /// Warns of every fact that limits an image in its source, and will not limit the stored image.
 fn warn_of_lost_limits(run: &Run, loaded: &mut FirmwareImportResult) -> Result<(), JobError> {
     let stored = images_from_config(&run.state().config);
-    let mut images = std::mem::take(&mut loaded.images);
-    for (name, fields) in &mut images {
-        // A node of an older version cannot read an image with these fields.
-        for (level, section, key, what) in [
-            (feature_level::SITE_SAFETY, "needs", "versions", "prerequisite"),
-            (feature_level::IMAGE_TYPES, "fits", "types", "deviceType"),
-        ] {
-            if run.state().feature_level < level
-                && let Some(Value::Object(limits)) = fields.get_mut(section)
-                && let Some(limit) = limits.remove(key)
-            {
-                let remedy = format!("set {section}.{key} once all nodes are upgraded");
-                loaded.warn(name, [format!("the {what} {limit} is ignored; {remedy}")]);
-            }
-        }
+    let images = std::mem::take(&mut loaded.images);
+    for (name, fields) in &images {
         let image = FirmwareImageMetadata::parse(fields)?;
         if let Some(name) =
             find_duplicate_image(name, &image, &stored, &FirmwareImagesByName::new())
@@ -300,9 +276,7 @@ async fn firmware_image_load(run: Run) -> Result<Value, JobError> {
         let image = FirmwareImageMetadata::parse(&fields)?;
         if let Some(other) = find_duplicate_image(&name, &image, &stored, &added) {
             known.push(other.clone());
-        } else if let Err(error) = check_name("name", &name)
-            .and(image_and_plan_lookup::check_image_fields_supported(&run.state(), &fields))
-        {
+        } else if let Err(error) = check_name("name", &name) {
             refused.insert(image.file.name, error.message);
         } else if stored.contains_key(&name) || added.contains_key(&name) {
             refused.insert(image.file.name, format!("another image has the name {name}"));

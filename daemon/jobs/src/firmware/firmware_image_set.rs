@@ -42,7 +42,6 @@ fn merge_image_fields(state: &State, params: &Params) -> Result<Value, RpcError>
     let old = state.config.redacted_value(&path(&["firmware", "images", Args::read(params).image]));
     let mut fields = merge_patch(old, Args::read(params).fields);
     normalise_list_fields(&mut fields);
-    image_and_plan_lookup::check_image_fields_supported(state, &fields)?;
     match FirmwareImageMetadata::parse(&fields)?.file == before.file {
         true => Ok(fields),
         false => Err(RpcError::invalid("fields", "an image keeps its `file`; load another one")),

@@ -109,7 +109,6 @@ fn check_params_against_state(
 ) -> Result<(), RpcError> {
     let args = Args::read(params);
     let registry = access_rights::visible_registry(state, caller);
-    shared_params::check_sinfo_is_known(state, params)?;
     if args.plan.is_none() && shared_params::possible_devices(&registry, params)?.is_empty() {
         return Err(RpcError::invalid("devices", "no device is left; device_list shows them"));
     }
@@ -237,9 +236,7 @@ async fn apply_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
             return Err(JobError::Declined("no valid permit covers the whole plan".to_owned()));
         }
         // HPE's service restarts no machine, so the time limits of its recipes are for the write.
-        if Args::read(run.params()).fas_request.is_some()
-            && run.state().feature_level >= feature_level::LIFECYCLE
-        {
+        if Args::read(run.params()).fas_request.is_some() {
             let limit_s = shared_job_params::flash_limit_s(&params).max(LIMIT_S.0);
             params.entry("restart_limit_s").or_insert(limit_s.into());
         }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::job::declaration::{Param, Params};
-use tiebeam_devices::firmware::image::{CATALOG_FIELDS, FirmwareImageMetadata, images_from_config};
+use tiebeam_devices::firmware::image::{FirmwareImageMetadata, images_from_config};
 use tiebeam_devices::registry::find_entry;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::record::JobRecord;
@@ -26,23 +26,6 @@ pub fn find_image(state: &State, params: &Params) -> Result<FirmwareImageMetadat
         shared_job_params::SharedArgs::read(params).image,
     )
     .cloned()
-}
-
-/// Rejects image fields that a node with an older version could not read.
-pub fn check_image_fields_supported(state: &State, fields: &Value) -> Result<(), RpcError> {
-    let has_prerequisites = fields.pointer("/needs/versions").is_some();
-    if has_prerequisites && state.feature_level < tiebeam_core::feature_level::SITE_SAFETY {
-        return Err(RpcError::not_in_this_version("needs/versions"));
-    }
-    let has_types = fields.pointer("/fits/types").is_some();
-    if has_types && state.feature_level < tiebeam_core::feature_level::IMAGE_TYPES {
-        return Err(RpcError::not_in_this_version("fits/types"));
-    }
-    let newer = CATALOG_FIELDS.iter().find(|pointer| fields.pointer(pointer).is_some());
-    match newer.filter(|_| state.feature_level < tiebeam_core::feature_level::MAKERS) {
-        Some(pointer) => Err(RpcError::not_in_this_version(&pointer[1..])),
-        None => Ok(()),
-    }
 }
 
 /// All firmware snapshots, by name.

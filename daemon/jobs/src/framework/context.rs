@@ -500,9 +500,7 @@ fn dry_run_plan(draft: &Transaction) -> JobFunctionResult {
     // A dry run has no locks, so a busy path would make it stale again and again. Its diff stays
     // true of `base_revision`, but a new schema could make a value in it secret.
     done.reads.retain(|read| read.path.starts_with("schemas"));
-    if draft.base_state().feature_level >= feature_level::CHANGE_CONTROL
-        && let Some(what) = find_irreversible_effect(&done.writes, &changes)
-    {
+    if let Some(what) = find_irreversible_effect(&done.writes, &changes) {
         plan[IRREVERSIBLE_KEY] = json!(what);
     }
     JobFunctionResult {

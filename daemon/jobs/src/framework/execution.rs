@@ -25,9 +25,7 @@ pub async fn run_job_and_build_commit_plan(
     if let Err(frozen) = freezes::check_job(&job.declaration, &run, dry_run) {
         return run.into_plan(Err(frozen), dry_run);
     }
-    let saves_targets = dry_run
-        && job.declaration.kind == Kind::Act
-        && run.state().feature_level >= feature_level::CHANGE_CONTROL;
+    let saves_targets = dry_run && job.declaration.kind == Kind::Act;
     if !saves_targets {
         let result = match check_targets_match_dry_run(job, &run) {
             Ok(()) => call_job_function(job, &run, dry_run).await,
@@ -133,7 +131,7 @@ fn resolve_targets(job: &Job, run: &Run) -> Result<JobTargets, JobError> {
     }
     let state = run.state();
     let mut targets = (job.declaration.targets)(&state, run.caller_and_time(), run.params())?;
-    if !targets.devices.is_empty() && state.feature_level >= feature_level::SITE_SAFETY {
+    if !targets.devices.is_empty() {
         let registry = DeviceRegistry::from_config(&state.config);
         let wiring = |name: &String| Some((name.clone(), registry.wiring_digest(name).ok()?));
         targets.wiring = targets.devices.iter().filter_map(wiring).collect();

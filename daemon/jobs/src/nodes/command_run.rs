@@ -95,10 +95,6 @@ fn is_allowed_env_name(name: &str) -> bool {
 
 async fn command_run(run: Run) -> Result<Value, JobError> {
     let args = Args::read(run.params());
-    if args.leave && run.state().feature_level < feature_level::PER_NODE {
-        let text = "`leave` is possible once every node has this version: see cluster_info";
-        return Err(JobError::Declined(text.to_owned()));
-    }
     let nodes = node_selector::select_unsuspended_nodes(&run)?;
     let env: BTreeMap<String, String> = args
         .env

@@ -132,13 +132,6 @@ fn warn_of_schedules_that_misfit(run: &Run, plugin: &str) {
 async fn plugin_add(run: Run) -> Result<Value, JobError> {
     let (file, archive) = find_archive(&run.state(), run.params())?;
     let manifest = run.environment().files().read_plugin_manifest(archive).await?;
-    let mut params = manifest.jobs.values().flat_map(|job| &job.params);
-    if run.state().feature_level < SITE_SAFETY
-        && params.any(|param| param.default.is_some() || !param.choices.is_empty())
-    {
-        let why = "`default` and `choices` need this version on all nodes; end the upgrade first";
-        return Err(JobError::Declined(why.to_owned()));
-    }
     manifest.warnings().into_iter().for_each(|warning| run.warn(warning));
     warn_of_install_problems(&run, &manifest).await;
     let PluginManifest { name, version, jobs, .. } = manifest;

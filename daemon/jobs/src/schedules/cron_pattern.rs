@@ -69,12 +69,6 @@ fn reject_cron_extensions(pattern: &str) -> Result<(), RpcError> {
     Ok(())
 }
 
-/// Whether a field is like `0/15`, which a master below feature level 20 cannot read.
-pub(super) fn has_open_step(pattern: &str) -> bool {
-    let mut steps = pattern.split([' ', ',']).filter_map(|part| part.split_once('/'));
-    steps.any(|(range, _)| !range.contains(['*', '?', '-']))
-}
-
 /// Warnings for a pattern that other schedulers read differently.
 pub(super) fn warnings(pattern: &str) -> Vec<&'static str> {
     let fields = Vec::from_iter(pattern.split_whitespace());

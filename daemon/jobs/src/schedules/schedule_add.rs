@@ -68,8 +68,7 @@ fn parse_scheduled_job(
 ) -> Result<(&'static Declaration, Params), RpcError> {
     let args = Args::read(params);
     let name = args.job;
-    let job = crate::find_job(name).or_else(|| crate::find_available_job(state, name));
-    let job = job.ok_or_else(|| {
+    let job = crate::find_available_job(state, name).ok_or_else(|| {
         let names = crate::available_jobs(state).into_iter().map(|job| job.declaration.name);
         RpcError::no_such("job", "job", name, names)
     })?;
@@ -112,13 +111,7 @@ fn check_caller_may_run(
     caller: Caller<'_>,
     params: &Params,
 ) -> Result<(), RpcError> {
-    if Args::read(params).paused && state.feature_level < SITE_SAFETY {
-        return Err(RpcError::not_in_this_version("paused"));
-    }
     let (job, params) = parse_scheduled_job(state, params)?;
-    if job.since_level > state.feature_level {
-        return Err(RpcError::not_in_this_version("job"));
-    }
     let needs = crate::rights_with_permit_scope(state, caller, job, &params);
     state.authorize(caller.user, &needs).map_err(|denied| {
         RpcError::new(ErrorCode::Forbidden, format!("{}: {denied}", job.name))
@@ -139,10 +132,6 @@ pub(crate) fn write_schedule(
     let pattern = CronPattern::parse(&schedule.cron, &schedule.zone, &zones)?;
     run.depend_on(&path(&[SECTION]));
     let state = run.state();
-    if cron_pattern::has_open_step(&schedule.cron) && state.feature_level < SITE_SAFETY {
-        let why = "a step such as 0/15 needs this version on all nodes; write 0-59/15";
-        return Err(JobError::Declined(why.to_owned()));
-    }
     cron_pattern::warnings(&schedule.cron).into_iter().for_each(|warning| run.warn(warning));
     let mut others = all_schedules(&state);
     others.retain(|(other, _)| other != name);

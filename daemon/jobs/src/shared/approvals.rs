@@ -125,12 +125,7 @@ pub(crate) fn job_list_fault(state: &State, name: &str, state_word: &str) -> Opt
     match crate::find_available_job(state, name).map(|it| &it.declaration) {
         None => Some(format!("there is no job {name:?}")),
         Some(job) if job.plugin.is_some() || FREE_GROUPS.contains(&job.group) => None,
-        Some(_)
-            if name == "schedule_pause"
-                && state.feature_level >= feature_level::APPROVAL_REQUESTS =>
-        {
-            None
-        }
+        Some(_) if name == "schedule_pause" => None,
         Some(_) => Some(format!(
             "{name} cannot be {state_word}; only schedule_pause, and the jobs of plug-ins and of \
              the groups {} can",
@@ -141,10 +136,6 @@ pub(crate) fn job_list_fault(state: &State, name: &str, state_word: &str) -> Opt
 
 /// Checks the new value of one of the rule's settings against the cluster.
 pub(crate) fn check_setting(state: &State, key: &str, value: &Value) -> Result<(), String> {
-    // An older master would ignore the rule.
-    if state.feature_level < feature_level::LIFECYCLE && !value.is_null() {
-        return Err("approvals need this version on all nodes".to_owned());
-    }
     let has_group =
         |name: &&str| name.is_empty() || state.config.get_by_segments(&["groups", name]).is_some();
     let is_in_app = |path: &&str| ConfigPath::parse(path).is_ok_and(|it| it.section() == "app");

@@ -74,10 +74,7 @@ fn unmarked_secrets(run: &Run, guess: Guess) -> Vec<ConfigPath> {
 }
 
 /// Says how to mark these paths, of which there is at least one.
-pub(crate) fn marking_advice(run: &Run, secrets: &[ConfigPath]) -> String {
-    if run.state().feature_level < SECRET_LISTS {
-        return "mark its path by config_schema_set with `secret: true`".to_owned();
-    }
+pub(crate) fn marking_advice(secrets: &[ConfigPath]) -> String {
     let paths = secrets.iter().take(LOST_NAMED_MAX).map(ConfigPath::as_str);
     // The command line would put a file's content in place of `{< FILE}`.
     let (unprintable, secrets): (Vec<_>, Vec<_>) = paths.partition(|it| it.contains("{<"));
@@ -101,7 +98,7 @@ pub(crate) fn warn_of_unmarked_secrets(run: &Run) {
             "this looks like a secret, and the history would keep it in clear: {}. `secret: false` \
              in the schema turns this warning off. Before you go on, {}",
             list_some(&suspects, LOST_NAMED_MAX),
-            marking_advice(run, &suspects)
+            marking_advice(&suspects)
         ));
     } else if !suspects.is_empty() {
         run.warn(format!(
@@ -169,15 +166,12 @@ pub(crate) fn warn_of_destroyed_secrets(run: &Run, job: &str) {
     if lost.is_empty() {
         return;
     }
-    let way_back = if run.state().feature_level >= KEPT_SECRETS {
-        "For a day, `tiebeam config undo --secrets` can bring it back"
-    } else {
-        "No undo or rollback can bring it back. With --confirm-within (`confirm_within_s`), a \
-         revert can, until you confirm"
-    };
     let verb =
         if lost.iter().any(|at| new.contains_key(*at)) { "replaces or deletes" } else { "deletes" };
-    run.warn(format!("this {verb} a secret: {}. {way_back}", list_some(&lost, LOST_NAMED_MAX)));
+    run.warn(format!(
+        "this {verb} a secret: {}. For a day, `tiebeam config undo --secrets` can bring it back",
+        list_some(&lost, LOST_NAMED_MAX)
+    ));
 }
 
 pub(crate) fn warn_of_lost_marks(run: &Run) {

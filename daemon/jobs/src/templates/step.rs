@@ -60,13 +60,11 @@ fn request(run: &Run, node: u32, step: TemplateRolloutStep, key: &str) -> Comman
     let (timeout_s, wait) = limits(&template.unwrap_or_default(), step);
     let name = name_param(run.params()).to_owned();
     let force = template_apply::Args::read(run.params()).force;
-    // Below that level, State would not note that a skipped node must catch up.
-    let may_skip = run.state().feature_level >= SITE_SAFETY;
     CommandRequest {
         key: key.to_owned(),
         node,
         timeout_s,
-        offline_wait: may_skip.then_some(wait),
+        offline_wait: Some(wait),
         template: Some(Box::new(RolloutRequest { name, step, force })),
         terms: DeviceCommandExecutionFlags {
             restores: step == TemplateRolloutStep::Restore,

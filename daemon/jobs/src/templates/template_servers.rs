@@ -100,10 +100,6 @@ async fn template_servers(run: Run) -> Result<Value, JobError> {
 fn template_release(run: &Run) -> Result<Value, JobError> {
     let state = run.state();
     let is_retry = ReleaseArgs::read(run.params()).retry;
-    if is_retry && state.feature_level < SERVER_RETRY {
-        let why = "`retry` needs this version on all nodes: reload each server's unit instead";
-        return Err(JobError::Declined(why.to_owned()));
-    }
     let at = path(if is_retry { &RETRY } else { &RELEASE });
     run.depend_on(&at);
     let count = state.config.redacted_value(&at).and_then(|it| it["count"].as_u64()).unwrap_or(0);

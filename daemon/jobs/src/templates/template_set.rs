@@ -171,11 +171,7 @@ pub(crate) fn parse_template(params: &Params) -> Result<Template, RpcError> {
 /// Returns the template to store, and warnings.
 fn check_template(state: &State, params: &Params) -> Result<(Template, Vec<String>), RpcError> {
     let mut template = parse_template(params)?;
-    template.strict &= state.feature_level >= SITE_SAFETY;
-    template.edition = (state.feature_level >= LIFECYCLE).then_some(2);
-    if template.timeout_s.is_some() && state.feature_level < SERVER_REPORTS {
-        return Err(RpcError::invalid("timeout_s", "it needs this version on all nodes"));
-    }
+    template.edition = Some(2);
     let mut warnings = Vec::new();
     for path in template.reads.iter().filter(|path| path.contains("{node}")) {
         warnings.push(format!(

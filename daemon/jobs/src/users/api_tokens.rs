@@ -197,11 +197,7 @@ fn token_create(run: &Run) -> Result<Value, JobError> {
         expires_us: lasts_us,
         until: lasts_us.map(|lasts_us| Time(created.0.saturating_add_unsigned(lasts_us))),
         last_used: None,
-        key: if state.feature_level >= tiebeam_core::feature_level::ROTATION {
-            derived.key_number()
-        } else {
-            None
-        },
+        key: derived.key_number(),
     };
     let mut output = describe_token((&id, &token));
     output["token"] = json!({"secret": "withheld"});

@@ -30,9 +30,6 @@ pub(super) fn selected_users(state: &State, params: &Params) -> Result<BTreeSet<
             .hint("use source:ldap or source:oidc, or several jobs"));
     }
     for word in words {
-        if state.feature_level < feature_level::LIFECYCLE {
-            return Err(RpcError::not_in_this_version("release"));
-        }
         let is_named = |source: &Source| word.strip_prefix("source:") == Some(source.name());
         let users = match Source::ALL.into_iter().find(is_named) {
             Some(source) => {

@@ -151,6 +151,9 @@ pub fn cluster_problems(engine: &Engine) -> Vec<Problem> {
         late.for_each(|(node, _)| {
             add(Problem::new("late", late_problem(*node)).about(&kinds::NODE, node))
         });
+        if let Some(text) = crate::pipeline::upgrade_floor::obstacle(engine, &state) {
+            add(Problem::new("upgrade", text));
+        }
     }
     for feature in features::ALL {
         feature.problems(engine, &state, &mut add);

@@ -70,9 +70,7 @@ pub use backfill_batch_format::{BATCH_BYTES, DecodeError, HistoryBackfillBatch};
 pub use block_format::FullOrPrunedRecord;
 pub use bulk_record_reader::HistoryRecordReader;
 pub use hot_index::{HotIndexError, HotIndexStore, HotIndexWriteBatch, IndexRow, SledHotIndex};
-pub use lookup::{
-    History, RecordWithChainLink, record_touches_config_path,
-};
+pub use lookup::{History, RecordWithChainLink, record_touches_config_path};
 pub use options::HistoryStoreOpenOptions;
 pub use read_usage::{ReadUsage, Reclaimable};
 pub use search::{HistorySearchPage, IndexFieldsSearchPage, format_cursor, parse_cursor};

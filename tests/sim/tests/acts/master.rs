@@ -18,7 +18,7 @@ use tiebeam_core::raft_proposal::{
 };
 use tiebeam_executor::fault_injection::NoFaults;
 use tiebeam_executor::job_call_admission::{
-    self, JobCallAdmissionError, JobCallContext, JobSubmitOutcome, RedactedJobParams,
+    self, JobCallAdmissionError, JobCallContext, JobSubmitOutcome,
 };
 use tiebeam_executor::job_function_driver::{
     JobDriverAction, JobFunctionDriver, MonotonicAndClusterTime, ProposalOutcome, STOP_GRACE_US,
@@ -68,12 +68,8 @@ impl SimulatedSite {
         (declaration.state_check)(state, principal, &call.params)?;
         let inputs = json!(call.params).to_string();
         let master = (self.master, state.term);
-        let submission = call.build_submission(
-            state,
-            master,
-            RedactedJobParams::default(),
-            Some(inputs.clone()),
-        );
+        let submission =
+            call.build_submission(state, master, Default::default(), Some(inputs.clone()));
         let answer =
             job_call_admission::to_submit_outcome(self.apply(Body::Submit(Box::new(submission))));
         let JobSubmitOutcome::Started(started) = answer else { panic!("{job}: {answer:?}") };

@@ -154,11 +154,6 @@ impl<'a> DeviceActionContext<'a> {
         DeviceActionContext { device, ..*self }
     }
 
-    /// Whether each node that may take this job over knows the steps of feature level 21.
-    pub fn is_cluster_upgraded(&self) -> bool {
-        self.run.state().feature_level >= tiebeam_core::feature_level::LIFECYCLE
-    }
-
     pub fn resumes_in_slurm(&self) -> bool {
         SharedArgs::read(self.run.params()).resume && self.device.entry.scheduler.is_some()
     }

@@ -333,21 +333,12 @@ fn check_devices_support_action(
     let registry =
         CallerDevicePermits::for_caller(state, caller, &registry).filter_visible(registry);
     let call = DeviceActionParams::parse(params)?;
-    shared_params::check_sinfo_is_known(state, params)?;
     let devices = shared_params::possible_devices(&registry, params)?;
     if devices.is_empty() {
         return Err(RpcError::invalid("devices", "no device is left; device_list shows them"));
     }
-    let is_upgraded = state.feature_level >= feature_level::SITE_SAFETY;
-    if call.boots_network && !is_upgraded {
-        return Err(RpcError::not_in_this_version("boot"));
-    }
     let require = SharedArgs::read(params).require.to_vec();
-    if required_checks::parse_checks(&registry, &require)?.is_some()
-        && state.feature_level < feature_level::LIFECYCLE
-    {
-        return Err(RpcError::not_in_this_version("require"));
-    }
+    required_checks::parse_checks(&registry, &require)?;
     for device @ Device { entry, target } in &devices {
         if call.boots_network && call.escalation_steps(device).is_empty() {
             return Err(RpcError::invalid(
@@ -358,7 +349,7 @@ fn check_devices_support_action(
         if let Some(why) = required_checks::impossible_check(device, &require) {
             return Err(RpcError::invalid("require", why).hint("set that field by device_set"));
         }
-        let can_drain = entry.scheduler.is_some() || entry.host.is_some() && is_upgraded;
+        let can_drain = entry.scheduler.is_some() || entry.host.is_some();
         let missing = match () {
             () if call.needs_bmc() && target.bmc.is_none() => "bmc",
             () if call.moves_work && !can_drain => "scheduler",
@@ -368,12 +359,6 @@ fn check_devices_support_action(
         return Err(error.hint(format!("set it by device_set, or add `!{}`", target.name)));
     }
     match &call.verb {
-        ParsedDeviceAction::Restart(Some(rungs))
-            if rungs.contains(&RebootEscalationStep::Shutdown)
-                && state.feature_level < feature_level::SHUTDOWN_STEP =>
-        {
-            Err(RpcError::not_in_this_version("ladder"))
-        }
         ParsedDeviceAction::Restart(Some(rungs)) => registry.validate_escalation_steps(rungs),
         ParsedDeviceAction::Run(program) => {
             let program = registry.find_device_action_program("program", program)?;

@@ -62,9 +62,7 @@ pub(super) async fn pin_despite_failure(
     let options = ChildJobOptions { charged_permit, ..ChildJobOptions::default() };
     let params = json!({"device": machine.name(), "pin": key, "ssh": true});
     let child = ChildJobRequest::for_config_write("device_repin", params, &options);
-    // An older master would store the key as the BMC's.
-    if !machine.is_cluster_upgraded() || machine.run.run_child_job_or_decline(child).await.is_err()
-    {
+    if machine.run.run_child_job_or_decline(child).await.is_err() {
         machine.warn("its new host key is not pinned; run device_trust with `replace: true`");
     }
     Ok(())

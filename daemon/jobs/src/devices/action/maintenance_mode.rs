@@ -28,9 +28,7 @@ fn is_allowed(machine: &DeviceActionContext<'_>) -> bool {
         let permits = rights.granting_permits(&[MAINTENANCE_GRANT], &[&device.target.name]);
         permits.into_iter().any(|id| run.may_use_permit(id))
     };
-    device.entry.host.is_some()
-        && state.feature_level >= feature_level::SITE_SAFETY
-        && (!run.needs_permit(&state) || has_grant())
+    device.entry.host.is_some() && (!run.needs_permit(&state) || has_grant())
 }
 
 async fn poll_or_warn(machine: &DeviceActionContext<'_>) -> Result<Option<VcenterHost>, JobError> {

@@ -64,7 +64,7 @@ impl NetworkBoot {
             let Err(why) = self.send(machine, key).await? else { return Ok(true) };
             let steps = machine.call.escalation_steps(machine.device);
             let may_cycle = steps.contains(&RebootEscalationStep::Cycle);
-            if !(self.needs_power_off && may_cycle && machine.is_cluster_upgraded()) {
+            if !(self.needs_power_off && may_cycle) {
                 return Err(refused(why));
             }
         }
