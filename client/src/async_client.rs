@@ -352,7 +352,7 @@ impl Client {
     /// next chunk.
     ///
     /// # Errors
-    /// As [`command_output`](Self::command_output); `unknown_method` from an older master.
+    /// As [`command_output`](Self::command_output).
     pub async fn output_piece(
         &self,
         job: &str,

@@ -365,13 +365,6 @@ impl Client {
     }
 }
 
-impl Events {
-    /// See [`crate::EventStream::close`].
-    pub fn close(self) {
-        self.runtime.block_on(self.stream.close());
-    }
-}
-
 impl Iterator for Events {
     type Item = Result<Event, Error>;
 

@@ -6,9 +6,8 @@ use crate::error::Error;
 use crate::event_stream::POLL;
 use crate::start_options::StartOptions;
 use serde_json::{Value, json};
-use std::time::Duration;
 use tiebeam_proto::outcome::UNFINISHED;
-use tiebeam_proto::{ErrorCode, ResultObject, canonical};
+use tiebeam_proto::{ResultObject, canonical};
 
 impl Client {
     /// Fetches the configuration value at `path`, with the secrets below `app` in plain text.
@@ -48,41 +47,11 @@ impl Client {
         let mut digest = json!(canonical::hex(&canonical::digest(known)));
         loop {
             let call = json!([{"path": path, "known": digest}, POLL.as_secs()]);
-            let answer = match self.call_long_poll("events", call, true, POLL).await {
-                Err(error) if error.code() == Some(ErrorCode::InvalidArguments) => break,
-                answer => answer?,
-            };
+            let answer = self.call_long_poll("events", call, true, POLL).await?;
             if let Some(value) = answer[0].get("value").filter(|value| *value != known) {
                 return Ok(value.clone());
             }
             digest = answer[0]["digest"].clone();
-        }
-        self.watch_by_cursor(path, known).await
-    }
-
-    /// Watches on a daemon whose `events` takes no digest.
-    async fn watch_by_cursor(&self, path: &str, known: &Value) -> Result<Value, Error> {
-        let options = StartOptions { volatile: true, ..StartOptions::default() };
-        let mut filter = json!({"path": path});
-        let mut wait = Duration::ZERO;
-        loop {
-            // Wait for a change event, then read the value. The first round does not wait, and only
-            // fetches the current position in the event stream. Each poll starts from a position
-            // taken before the last read, so no change after that read is missed.
-            let call = json!([filter, wait.as_secs()]);
-            let events = self.call_long_poll("events", call, true, wait).await?;
-            let last = events.as_array().and_then(|events| events.last());
-            filter["since"] = last.map(|last| last["cursor"].clone()).unwrap_or_default();
-            wait = POLL;
-            let result = self.exec("config_get", json!({"path": path}), &options).await?;
-            let is_absent = result.result_desc.starts_with(tiebeam_proto::phrases::NOTHING_AT);
-            if result.result_code != 0 && !is_absent {
-                return Err(Error::Job(Box::new(result)));
-            }
-            let value = result.result_output.unwrap_or_default();
-            if value != *known {
-                return Ok(value);
-            }
         }
     }
 }

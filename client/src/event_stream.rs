@@ -1,7 +1,6 @@
 //! Receives the cluster's events by long polling.
 //!
 //! Each poll names the filter and a cursor, so any master can answer it, and it can be repeated.
-//! Only daemons before 0.1.2 need a subscription.
 
 use crate::async_client::Client;
 use crate::error::Error;
@@ -9,13 +8,10 @@ use futures_util::Stream;
 use serde_json::{Map, Value, json};
 use std::collections::VecDeque;
 use std::time::Duration;
-use tiebeam_proto::ErrorCode;
 use tokio::task::JoinSet;
 
 /// Duration of one long poll. Proxies and firewalls may drop a connection after 30 s.
 pub(crate) const POLL: Duration = Duration::from_secs(25);
-/// Limit on consecutive resubscriptions without a successful poll.
-const RENEWALS_MAX: u32 = 3;
 
 /// Selects the jobs whose events are delivered.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -93,29 +89,19 @@ impl Event {
 pub struct EventStream {
     client: Client,
     filter: EventFilter,
-    subscription: Option<Value>,
     /// The master's mark for the progress events, which have no cursor.
     progress: Option<Value>,
     /// The long poll in flight. It runs as a task, so that its events survive a cancelled
     /// [`next`](Self::next).
     polling: JoinSet<Result<Value, Error>>,
     pending: VecDeque<Event>,
-    renewals: u32,
 }
 
 impl EventStream {
     pub(crate) fn new(client: Client, filter: EventFilter) -> EventStream {
         let polling = JoinSet::new();
         let pending = VecDeque::new();
-        EventStream {
-            client,
-            filter,
-            subscription: None,
-            progress: None,
-            polling,
-            pending,
-            renewals: 0,
-        }
+        EventStream { client, filter, progress: None, polling, pending }
     }
 
     /// The cursor to resume from, after the last returned event.
@@ -139,7 +125,7 @@ impl EventStream {
                 if event.cursor.is_some() {
                     self.filter.since.clone_from(&event.cursor);
                 }
-                if !event.kind.is_empty() || self.subscription.is_some() {
+                if !event.kind.is_empty() {
                     return Ok(event);
                 }
                 self.progress = event.value.get("progress").cloned();
@@ -157,37 +143,16 @@ impl EventStream {
         }))
     }
 
-    /// Ends the subscription that a daemon before 0.1.2 needs. With a later one, dropping the
-    /// stream is enough.
-    pub async fn close(self) {
-        if let Some(subscription) = self.subscription {
-            // Ignore errors. If the node no longer knows the subscription, it has already ended.
-            let _ = self.client.call("unsubscribe", json!([subscription]), true).await;
-        }
-    }
-
     fn begin_poll(&mut self) {
         let mut filter = self.filter.to_json();
         if let Some(mark) = &self.progress {
             filter["progress"] = mark.clone();
         }
-        // A subscription delivers each event once, so a retry would skip those of a lost answer.
-        let repeatable = self.subscription.is_none();
         // The first poll only fetches a cursor, so that a lost master leaves no gap.
-        let wait = if repeatable && self.filter.since.is_none() { Duration::ZERO } else { POLL };
-        let call = json!([self.subscription.clone().unwrap_or(filter), wait.as_secs()]);
+        let wait = if self.filter.since.is_none() { Duration::ZERO } else { POLL };
+        let call = json!([filter, wait.as_secs()]);
         let client = self.client.clone();
-        self.polling
-            .spawn(async move { client.call_long_poll("events", call, repeatable, wait).await });
-    }
-
-    /// Takes the next older form of polling. If the filter itself is wrong, `subscribe` says so.
-    async fn fall_back(&mut self) -> Result<(), Error> {
-        if self.progress.take().is_none() {
-            let filter = json!([self.filter.to_json()]);
-            self.subscription = Some(self.client.call_idempotent("subscribe", filter).await?);
-        }
-        Ok(())
+        self.polling.spawn(async move { client.call_long_poll("events", call, true, wait).await });
     }
 
     async fn fetch_events(&mut self) -> Result<(), Error> {
@@ -196,58 +161,17 @@ impl EventStream {
         }
         match self.polling.join_next().await {
             Some(Ok(Ok(Value::Array(events)))) => {
-                self.renewals = 0;
                 self.pending.extend(events.into_iter().map(Event::from_value));
                 Ok(())
             }
-            Some(Ok(Err(error))) if self.subscription.is_some() && needs_resubscribe(&error) => {
-                self.drop_lost_subscription(error)
-            }
-            Some(Ok(Err(error))) if error.code() == Some(ErrorCode::InvalidArguments) => {
-                self.fall_back().await
-            }
             Some(Ok(Err(error))) => Err(error),
-            Some(Ok(Ok(_)) | Err(_)) | None => {
-                self.subscription = None;
-                Err(Error::Answer {
-                    address: "the cluster".to_owned(),
-                    method: "events".to_owned(),
-                    reason: "no list".to_owned(),
-                })
-            }
+            Some(Ok(Ok(_)) | Err(_)) | None => Err(Error::Answer {
+                address: "the cluster".to_owned(),
+                method: "events".to_owned(),
+                reason: "no list".to_owned(),
+            }),
         }
     }
-
-    /// Drops a subscription that was lost with its node or master. The next poll resubscribes from
-    /// the cursor.
-    fn drop_lost_subscription(&mut self, error: Error) -> Result<(), Error> {
-        self.subscription = None;
-        self.renewals += 1;
-        if self.renewals > RENEWALS_MAX {
-            self.renewals = 0;
-            return Err(error);
-        }
-        match self.filter.since {
-            Some(_) => Ok(()),
-            // Report a gap. Without a cursor to resume from, events may have been missed while the
-            // subscription was lost.
-            None => Err(Error::EventGap { from: "now".to_owned() }),
-        }
-    }
-}
-
-/// Whether to resubscribe from the cursor, because the subscription is unknown or a response with
-/// events may have been lost.
-fn needs_resubscribe(error: &Error) -> bool {
-    matches!(
-        error.code(),
-        Some(
-            ErrorCode::UnknownJobId
-                | ErrorCode::InvalidArguments
-                | ErrorCode::InvalidParameter
-                | ErrorCode::OutcomeUnknown
-        )
-    )
 }
 
 #[cfg(test)]

@@ -552,10 +552,7 @@ fn is_transient_error(error: &Error, call: &OutgoingRpcCall<'_>) -> bool {
     match error {
         Error::Rpc(error) => match error.code {
             ErrorCode::NoMaster => true,
-            // A follower before 0.1.5 does not know that a poll with a filter can be repeated.
-            ErrorCode::OutcomeUnknown => {
-                call.repeatable && (error.retryable || call.method == "events")
-            }
+            ErrorCode::OutcomeUnknown => call.repeatable && error.retryable,
             _ => false,
         },
         _ => false,
@@ -575,7 +572,13 @@ fn parse_response(
     if answer.is_array() && call.method == BATCH {
         return Ok(answer);
     }
-    extract_rpc_result(answer, call.method, &address.to_string())
+    extract_rpc_result(answer, call.method, &address.to_string()).map_err(|error| match error {
+        Error::Rpc(error) if error.code == ErrorCode::UnknownMethod => {
+            let own = error.hint.clone().map(|hint| hint + "; ").unwrap_or_default();
+            Error::Rpc(error.hint(own + "if this client is newer, upgrade the cluster"))
+        }
+        other => other,
+    })
 }
 
 /// The start of a body, as one line for a message.

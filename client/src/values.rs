@@ -23,7 +23,7 @@ pub struct Values {
     pub stale: bool,
     /// The paths as they were asked for.
     pub paths: BTreeMap<String, ValueEntry>,
-    /// The cluster's id, which a restore keeps. Nodes before 0.1.6 do not tell it.
+    /// The cluster's id, which a restore keeps.
     pub cluster: Option<String>,
     /// The cluster's incarnation, which each restore or recovery raises.
     #[serde(default)]
@@ -79,12 +79,11 @@ impl Values {
 impl Client {
     async fn call_values(&self, query: Value, wait: Duration) -> Result<Values, Error> {
         let mut nodes_left = self.caller.roster.reader_order().len();
-        let is_of_one_node = |error: &Error| {
-            matches!(error.code(), Some(ErrorCode::TooBusy | ErrorCode::UnknownMethod))
-        };
         let answer = loop {
             match self.call_long_poll(METHOD, json!([query, wait.as_secs()]), true, wait).await {
-                Err(error) if nodes_left > 1 && is_of_one_node(&error) => nodes_left -= 1,
+                Err(error) if nodes_left > 1 && error.code() == Some(ErrorCode::TooBusy) => {
+                    nodes_left -= 1
+                }
                 answer => break answer?,
             }
         };

@@ -107,10 +107,6 @@ class Cluster:
         self.polls_left: dict[str, int] = {}
         self.revisions: list[dict[str, Any]] = [{"app": {}, "users": {"admin": {"id": 0}}}]
         self.events: list[dict[str, Any]] = []
-        self.needs_subscription = False
-        self.marks_progress = True
-        self.subscriptions: dict[str, int] = {}
-        self.unsubscribed: list[str] = []
         self.addresses: list[str] = []
 
     # Methods
@@ -220,22 +216,10 @@ class Cluster:
     def rpc_user_init(self, name: str, one_time_secret: str, password: str) -> bool:
         return True
 
-    def rpc_subscribe(self, wanted: Mapping[str, Any]) -> str:
-        name = f"s{len(self.subscriptions) + 1}"
-        self.subscriptions[name] = self._first_event(wanted)
-        return name
-
-    def rpc_events(self, name: str | Mapping[str, Any], timeout_s: int) -> list[dict[str, Any]]:
-        if not isinstance(name, str):
-            return self._events_by_filter(name)
-        if name not in self.subscriptions:
-            raise Refused(-32602, "invalid_arguments", "no such subscription", field="id")
-        first, self.subscriptions[name] = self.subscriptions[name], len(self.events)
-        return self.events[first:]
-
-    def rpc_unsubscribe(self, name: str) -> bool:
-        self.unsubscribed.append(name)
-        return self.subscriptions.pop(name, None) is not None
+    def rpc_events(self, wanted: Mapping[str, Any], timeout_s: int) -> list[dict[str, Any]]:
+        count = len(self.events)
+        first = int(wanted["since"].partition(".")[0]) if "since" in wanted else count
+        return [*self.events[first:], {"cursor": f"{count}.0", "progress": f"1.{count}"}]
 
     # Jobs
 
@@ -350,17 +334,6 @@ class Cluster:
             return self._get(path, revision - 1)
         except KeyError:
             return None
-
-    def _first_event(self, wanted: Mapping[str, Any]) -> int:
-        return int(wanted["since"].partition(".")[0]) if "since" in wanted else len(self.events)
-
-    def _events_by_filter(self, wanted: Mapping[str, Any]) -> list[dict[str, Any]]:
-        if self.needs_subscription or ("progress" in wanted and not self.marks_progress):
-            raise Refused(-32602, "invalid_arguments", "not in this version")
-        end = {"cursor": f"{len(self.events)}.0"}
-        if self.marks_progress:
-            end["progress"] = f"1.{len(self.events)}"
-        return [*self.events[self._first_event(wanted) :], end]
 
     def _event(self, **fields: Any) -> None:
         self.events.append({"cursor": f"{len(self.events) + 1}.0", **fields})

@@ -1,16 +1,15 @@
-"""The event streams of both clients, also with the daemons of earlier releases."""
+"""The event streams of both clients."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
 from typing import Any, Callable
 
 import pytest
 
 import tiebeam
 from stub import Cluster, Drop, Http, Node, Refuse
-from tiebeam import Client, Event, Gap
+from tiebeam import Gap
 from tiebeam._protocol import POLL_S
 
 Connect = Callable[..., Any]
@@ -41,44 +40,12 @@ def test_the_first_poll_fetches_a_cursor_and_proves_no_idleness(
     assert [seen.params for seen in nodes[0].seen] == [[first, 0], [first, 0], [second, 1]]
 
 
-def test_an_older_master_is_asked_without_the_mark_of_progress(
-    connect: Connect, nodes: list[Node], cluster: Cluster, arguments: Arguments
-) -> None:
-    cluster._event(kind="stage")
-    events = connect(nodes[0].url, **arguments).events(since="0.0")
-    next(events)
-    cluster.marks_progress = False
-    cluster._event(kind="stage")
-    assert next(events).cursor == "2.0"
-    assert nodes[0].methods() == ["events"] * 3
-
-
 def test_a_wrong_filter_is_an_error(
     connect: Connect, nodes: list[Node], arguments: Arguments
 ) -> None:
-    nodes[0].script.extend([Refuse(-32602, "no such kind")] * 2)
+    nodes[0].script.append(Refuse(-32602, "no such kind"))
     with pytest.raises(tiebeam.InvalidArguments, match="no such kind"):
         next(connect(nodes[0].url, **arguments).events(kinds=["nonsense"], idle_timeout=0))
-
-
-def test_a_subscription_survives_a_lost_poll_and_a_new_master(
-    connect: Connect, nodes: list[Node], cluster: Cluster, arguments: Arguments
-) -> None:
-    cluster.needs_subscription = True
-    client = connect([node.url for node in nodes], **arguments)
-    client.start("echo")
-    events = client.events(since="0.0")
-    assert next(events) == Event("stage", "1.0", "11.1", "finished", None, cluster.events[0])
-    cluster._event(kind="stage", job="11.2", stage="submitted")
-    nodes[0].script.append(Drop(after=True))
-    assert next(events).cursor == "2.0"
-    cluster.subscriptions.clear()  # the node that knew them is gone
-    cluster._event(kind="config", revision=2)
-    assert next(events).revision == 2
-    subscribed = [seen for node in nodes for seen in node.seen if seen.method == "subscribe"]
-    assert [seen.params[0]["since"] for seen in subscribed] == ["0.0", "1.0", "2.0"]
-    events.close()
-    assert len(cluster.unsubscribed) == 1
 
 
 def test_a_gap_is_handed_out(
@@ -94,29 +61,12 @@ def test_a_gap_is_handed_out(
     assert nodes[0].seen[0].params[0] == {"jobs": "mine", "kinds": ["stage"], "since": "0.0"}
 
 
-def test_a_subscription_lost_before_any_cursor_is_a_gap_too(
-    connect: Connect, nodes: list[Node], cluster: Cluster, arguments: Arguments
-) -> None:
-    cluster.needs_subscription = True
-    cluster.rpc_subscribe = lambda wanted: "lost"  # type: ignore[method-assign]
-    assert next(connect(nodes[0].url, **arguments).events()) == Gap(None, None)
-
-
 def test_a_daemon_without_long_polls_says_so(
     connect: Connect, nodes: list[Node], arguments: Arguments
 ) -> None:
     nodes[0].script.append(Refuse(-32601, "no method events"))
-    with pytest.raises(tiebeam.UnknownMethod):
+    with pytest.raises(tiebeam.UnknownMethod, match="upgrade the cluster"):
         next(connect(nodes[0].url, **arguments).events())
-
-
-def test_a_subscription_ends_when_idle(
-    connect: Connect, nodes: list[Node], cluster: Cluster, arguments: Arguments
-) -> None:
-    cluster.needs_subscription = True
-    events = connect(nodes[0].url, **arguments).events(idle_timeout=0.05)
-    assert list(events) == []
-    assert nodes[0].methods()[-1] == "unsubscribe"
 
 
 def test_neither_a_slow_caller_nor_a_lost_connection_is_taken_for_idleness(
@@ -130,16 +80,3 @@ def test_neither_a_slow_caller_nor_a_lost_connection_is_taken_for_idleness(
         time.sleep(0.02)
     nodes[0].script.append(Drop())
     assert next(events).cursor == "3.0"
-
-
-def test_an_abandoned_iteration_gives_its_subscription_back(
-    nodes: list[Node], cluster: Cluster, arguments: Arguments
-) -> None:
-    cluster.needs_subscription = True
-    cluster.events.append({"cursor": "1.0", "kind": "stage"})
-    with Client(nodes[0].url, **arguments) as client:
-        events: Iterator[Any] = client.events(since="0.0")
-        for _event in events:
-            break
-        del events
-    assert cluster.unsubscribed == ["s1"]

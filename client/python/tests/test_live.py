@@ -212,8 +212,6 @@ def test_users_and_logins(client: Any, connect: Connect, user: tuple[str, str]) 
 
 
 def test_events(client: Any, path: str) -> None:
-    if "subscribe" not in client.call("system.listMethods", idempotent=True):
-        pytest.skip("this daemon has no long-polled events yet")
     events = client.events(jobs="all", kinds=["stage"], since="0.0", idle_timeout=20)
     job_id = client.config_set(path, 1).job_id
     stages = []

@@ -1,4 +1,4 @@
-//! Tests of the event stream, also with the daemons of earlier releases.
+//! Tests of the event stream.
 
 use crate::calls::client;
 use crate::stub::{Ca, Reply, Stub};
@@ -26,10 +26,6 @@ fn invalid() -> Reply {
     Reply::Error(json!({"code": -32602, "message": "invalid arguments"}))
 }
 
-fn subscribed() -> Reply {
-    Reply::Result(json!("s1"))
-}
-
 #[tokio::test]
 async fn each_poll_goes_on_from_the_last_answer_and_is_repeated_if_lost() {
     let (node, mut events) = scripted(vec![
@@ -43,7 +39,6 @@ async fn each_poll_goes_on_from_the_last_answer_and_is_repeated_if_lost() {
     assert_eq!(events.next().await.unwrap().value, stage("2.0"));
     assert_eq!(events.cursor(), Some("2.0"));
     assert_eq!(events.next().await.unwrap().kind, "progress");
-    events.close().await;
     let polls = Value::from_iter(node.calls().iter().map(|call| call.params().clone()));
     let first = json!({"jobs": "mine", "since": "1.0", "progress": "1.4"});
     let second = json!({"jobs": "mine", "since": "5.0", "progress": "2.0"});
@@ -52,21 +47,18 @@ async fn each_poll_goes_on_from_the_last_answer_and_is_repeated_if_lost() {
 }
 
 #[tokio::test]
-async fn an_older_master_is_asked_without_the_mark_of_progress() {
-    let (node, mut events) = scripted(vec![
-        Reply::Result(json!([{"cursor": "1.0", "progress": "1.4"}])),
-        invalid(),
-        Reply::Result(json!([stage("2.0"), {"cursor": "2.0"}])),
-    ])
-    .await;
-    assert_eq!(events.next().await.unwrap().value, stage("2.0"));
-    assert_eq!(node.calls()[2].params(), &json!([{"jobs": "mine", "since": "1.0"}, 25]));
+async fn a_wrong_filter_is_an_error() {
+    let (_node, mut events) = scripted(vec![invalid()]).await;
+    assert_eq!(events.next().await.unwrap_err().code(), Some(ErrorCode::InvalidArguments));
 }
 
 #[tokio::test]
-async fn a_wrong_filter_is_an_error() {
-    let (_node, mut events) = scripted(vec![invalid(), invalid()]).await;
-    assert_eq!(events.next().await.unwrap_err().code(), Some(ErrorCode::InvalidArguments));
+async fn a_daemon_that_lacks_the_method_needs_an_upgrade() {
+    let unknown = Reply::Error(json!({"code": -32601, "message": "no method"}));
+    let (node, mut events) = scripted(vec![unknown]).await;
+    let Err(Error::Rpc(error)) = events.next().await else { panic!("no refusal") };
+    assert!(error.hint.unwrap().ends_with("upgrade the cluster"));
+    assert_eq!(node.calls().len(), 1);
 }
 
 #[tokio::test]
@@ -100,35 +92,4 @@ async fn cancelling_next_loses_no_events() {
     }
     drop(go_on);
     assert_eq!(events.next().await.unwrap().cursor.as_deref(), Some("1.0"));
-}
-
-#[tokio::test]
-async fn a_lost_subscription_of_an_old_daemon_resumes_from_the_cursor() {
-    for loss in [invalid(), Reply::Disconnect] {
-        let mut replies = vec![invalid(), subscribed(), Reply::Result(json!([stage("1.0")])), loss];
-        replies.extend([invalid(), subscribed(), Reply::Result(json!([stage("2.0")]))]);
-        let (node, mut events) = scripted(replies).await;
-        assert_eq!(events.next().await.unwrap().value, stage("1.0"));
-        assert_eq!(events.next().await.unwrap().value, stage("2.0"));
-        events.close().await;
-        let calls = node.calls();
-        assert_eq!((calls[5].method(), calls[7].method()), ("subscribe", "unsubscribe"));
-        assert_eq!(calls[5].params(), &json!([{"jobs": "mine", "since": "1.0"}]));
-        assert_eq!(calls[6].params()[0], "s1");
-    }
-}
-
-#[tokio::test]
-async fn a_subscription_that_is_lost_before_there_was_a_cursor_leaves_a_gap() {
-    let mut replies =
-        Vec::from_iter((0..4).flat_map(|_| [invalid(), subscribed(), Reply::Disconnect]));
-    replies.extend([invalid(), subscribed(), Reply::Result(json!([stage("7.0")]))]);
-    let (_node, mut events) = scripted(replies).await;
-    for _ in 0..3 {
-        let missed = events.next().await.unwrap_err();
-        assert!(matches!(missed, Error::EventGap { .. }), "{missed:?}");
-    }
-    assert!(matches!(events.next().await, Err(Error::AnswerLost { .. })));
-    // An error does not end the stream.
-    assert_eq!(events.next().await.unwrap().value, stage("7.0"));
 }

@@ -242,7 +242,7 @@ class Calls(HistoryCalls):
         stream = EventStream(
             self.protocol, jobs=jobs, kinds=kinds, since=since, idle_timeout=idle_timeout
         )
-        return Flow(stream.steps(), stream.closing)
+        return stream.steps()
 
     # Files
 
@@ -347,30 +347,11 @@ class Calls(HistoryCalls):
         while True:
             wait_s = 0 if timeout == 0 else max(1, self._poll_wait_s(end))
             params = [{"path": path, "known": digest}, wait_s]
-            try:
-                events = yield from self.protocol.run(
-                    Call("events", params, Resend.FREELY, wait_s=wait_s)
-                )
-            except errors.InvalidArguments:
-                break
+            call = Call("events", params, Resend.FREELY, wait_s=wait_s)
+            events = yield from self.protocol.run(call)
             value, digest = events[0].get("value", known), events[0]["digest"]
             if _differs(value, known) or (end is not None and self.protocol.now() >= end):
                 return value
-        return (yield from self._watch_by_cursor(path, known, end))
-
-    def _watch_by_cursor(self, path: str, known: Any, end: float | None) -> Steps[Any]:
-        """Watches on a daemon whose `events` takes no digest."""
-        event_filter = {"path": path}
-        wait_s = 0
-        while True:
-            # The cursor is taken before the read, so that no change falls between them.
-            call = Call("events", [event_filter, wait_s], Resend.FREELY, wait_s=wait_s)
-            events = yield from self.protocol.run(call)
-            event_filter = {"path": path, "since": events[-1]["cursor"]}
-            value = yield from self.config_get(path, default=None, volatile=True)
-            if _differs(value, known) or (end is not None and self.protocol.now() >= end):
-                return value
-            wait_s = max(1, self._poll_wait_s(end))
 
     def values(
         self,

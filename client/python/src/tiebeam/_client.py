@@ -18,7 +18,6 @@ import httpx
 
 from ._binding import operation, stream
 from ._calls import Calls
-from ._errors import TiebeamError
 from ._flow import Done, Emit, Flow, advance
 from ._jobs import Jobs as Jobs
 from ._names import LOOK_UP_S, AddressCache, LookUp, Post, look_up
@@ -227,17 +226,14 @@ class Client(_BaseClient):
         return step.value
 
     def _iterate(self, flow: Flow[T]) -> Iterator[T]:
-        try:
-            step = advance(flow.steps, None)
+        with contextlib.closing(flow):
+            step = advance(flow, None)
             while not isinstance(step, Done):
                 if isinstance(step, Emit):
                     yield step.value
-                    step = advance(flow.steps, None)
+                    step = advance(flow, None)
                 else:
-                    step = advance(flow.steps, self._perform(step))
-        finally:
-            with contextlib.suppress(TiebeamError, RuntimeError):
-                self._drive(flow.closing())
+                    step = advance(flow, self._perform(step))
 
     def _perform(self, step: Send | Pause) -> object:
         if isinstance(step, Pause):
@@ -325,17 +321,14 @@ class AsyncClient(_BaseClient):
         return step.value
 
     async def _iterate(self, flow: Flow[T]) -> AsyncIterator[T]:
-        try:
-            step = advance(flow.steps, None)
+        with contextlib.closing(flow):
+            step = advance(flow, None)
             while not isinstance(step, Done):
                 if isinstance(step, Emit):
                     yield step.value
-                    step = advance(flow.steps, None)
+                    step = advance(flow, None)
                 else:
-                    step = advance(flow.steps, await self._perform(step))
-        finally:
-            with contextlib.suppress(TiebeamError, RuntimeError):
-                await self._drive(flow.closing())
+                    step = advance(flow, await self._perform(step))
 
     async def _perform(self, step: Send | Pause) -> object:
         if isinstance(step, Pause):

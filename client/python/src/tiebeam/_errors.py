@@ -270,12 +270,15 @@ def rpc_error_from(error: Mapping[str, Any]) -> RpcError:
         value = details.get(key)
         return value if isinstance(value, str) else None
 
-    return _BY_CODE.get(code, RpcError)(
+    kind, hint = _BY_CODE.get(code, RpcError), text("hint")
+    if kind is UnknownMethod:
+        hint = "; ".join(filter(None, [hint, "if this client is newer, upgrade the cluster"]))
+    return kind(
         str(error.get("message", "")),
         code=code,
         name=text("name"),
         field=text("field"),
-        hint=text("hint"),
+        hint=hint,
         retryable=details.get("retryable") is True,
         request_id=text("request_id"),
     )

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Generator
 from dataclasses import dataclass
-from typing import Callable, Generic, TypeVar, Union
+from typing import Generic, TypeVar, Union
 
-from ._protocol import Step, Steps
+from ._protocol import Step
 
 S = TypeVar("S")
 T = TypeVar("T")
@@ -34,21 +34,5 @@ class Emit(Generic[T]):
     value: T
 
 
-FlowSteps = Generator[Union[Step, Emit[T]], object, None]
+Flow = Generator[Union[Step, Emit[T]], object, None]
 """The steps of a streaming call, interleaved with emitted values."""
-
-
-def no_cleanup() -> Steps[None]:
-    """The default cleanup, for a flow that holds no resources in the cluster."""
-    yield from ()
-
-
-@dataclass(frozen=True)
-class Flow(Generic[T]):
-    """An iteration in progress."""
-
-    steps: FlowSteps[T]
-    closing: Callable[[], Steps[None]] = no_cleanup
-    """Returns the steps that release the iteration's resources in the cluster. They run once,
-    however the iteration ends, and their errors are ignored.
-    """

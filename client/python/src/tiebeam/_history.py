@@ -10,7 +10,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, TypedDict
 
 from . import _errors as errors
-from ._flow import Emit, Flow, FlowSteps
+from ._flow import Emit, Flow
 from ._protocol import Call, Protocol, Resend, Steps
 from ._results import JobRecord
 
@@ -172,21 +172,21 @@ class HistoryCalls:
             path=path,
             **more,
         )
-        return Flow(self._history(page_size, limit, filters))
+        return self._history(page_size, limit, filters)
 
     def job_history(
         self, *, limit: int | None = None, **filters: Unpack[HistoryFilter]
     ) -> Flow[JobSummary]:
         """Iterates over jobs only, newest first. `history` explains the filters."""
-        return Flow(
-            self._history(PAGE, limit, {"kind": ["read", "modify", "act"], **_filters(**filters)})
+        return self._history(
+            PAGE, limit, {"kind": ["read", "modify", "act"], **_filters(**filters)}
         )
 
     def access_history(
         self, *, limit: int | None = None, **filters: Unpack[HistoryFilter]
     ) -> Flow[AccessRecord]:
         """Iterates over logins and denials, newest first. Filter by user, time or text."""
-        return Flow(self._history(10 * PAGE, limit, _filters(**filters), lambda it: "audit" in it))
+        return self._history(10 * PAGE, limit, _filters(**filters), lambda it: "audit" in it)
 
     def history_export(
         self,
@@ -208,7 +208,7 @@ class HistoryCalls:
         """
         options = {"after": after, "last": last, "outputs": outputs, "bundle": bundle}
         given = {key: value for key, value in options.items() if value is not None}
-        return Flow(self._export({**_filters(**filters), **given}))
+        return self._export({**_filters(**filters), **given})
 
     def history_counts(self, *keys: str, **filters: Unpack[HistoryFilter]) -> Steps[HistoryCounts]:
         """Counts jobs by one or two keys, such as `day` and `outcome`."""
@@ -232,7 +232,7 @@ class HistoryCalls:
             raise errors.ProtocolError("not a page of the history")
         return page, {} if page.get("cursor") is None else {**request, "cursor": page["cursor"]}
 
-    def _export(self, request: dict[str, Any]) -> FlowSteps[ExportPage]:
+    def _export(self, request: dict[str, Any]) -> Flow[ExportPage]:
         while request:
             page, request = yield from self._page("history_export", request, "lines")
             yield Emit(ExportPage(page["lines"], page.get("missing", []), page.get("warnings", [])))
@@ -243,7 +243,7 @@ class HistoryCalls:
         limit: int | None,
         filters: dict[str, Any],
         is_wanted: Callable[[Any], bool] | None = None,
-    ) -> FlowSteps[Any]:
+    ) -> Flow[Any]:
         remaining = math.inf if limit is None else limit
         request = {**filters, "limit": page_size}
         while request and remaining > 0:

@@ -262,8 +262,7 @@ class Protocol:
                     break
             pause_s = self._pause_s(round_number, attempts)
             all_untrusted = all(attempt.certificate for attempt in attempts.values())
-            all_old = all(isinstance(it.refusal, errors.UnknownMethod) for it in attempts.values())
-            if all_untrusted or all_old or self._monotonic() + pause_s >= deadline:
+            if all_untrusted or self._monotonic() + pause_s >= deadline:
                 raise _final_error(call, list(attempts.values()))
             yield Pause(pause_s)
         raise AssertionError("the rounds never end by themselves")
@@ -435,10 +434,6 @@ class Protocol:
             if isinstance(error, errors.OutcomeUnknown):
                 call.uncertain = True
                 _count_lost_master(call, errors.MemberFailure(member, error.name))
-                # A follower before 0.1.5 does not know that a poll with a filter can be repeated.
-                error.retryable |= call.method == "events" and call.resend is Resend.FREELY
-            if isinstance(error, errors.UnknownMethod) and call.method == "values":
-                return _FailedAttempt(member, error.name, refusal=error)
             # The node reports in `retryable` whether a retry is safe.
             if isinstance(error, errors.RpcError) and error.retryable:
                 return _FailedAttempt(member, error.name, _retry_after_s(reply), refusal=error)

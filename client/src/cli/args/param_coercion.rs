@@ -46,9 +46,7 @@ fn string_typed_json_pointers(
     declared: &Parameter,
 ) -> Vec<String> {
     // If the parameter is declared as a list or map of strings, return the empty JSON pointer,
-    // which covers the whole value. This works with older daemons too. Otherwise use `x-strings`, a
-    // list of pointers to the string fields, which only newer daemons put in the parameter's JSON
-    // Schema.
+    // which covers the whole value. Otherwise `x-strings` lists the pointers to the string fields.
     if declared.texts {
         return vec![String::new()];
     }

@@ -122,13 +122,10 @@ impl DeviceImportArgs {
 
     fn job_params(&self, text: &str, format: Option<&str>) -> Value {
         let groups = (!self.groups.is_empty()).then_some(&self.groups);
-        let mut params =
-            json!({"text": text, "format": format, "profile": self.profile, "groups": groups});
-        // An older daemon does not know this parameter.
-        if self.exact_groups {
-            params["exact_groups"] = json!(true);
-        }
-        params
+        json!({
+            "text": text, "format": format, "profile": self.profile, "groups": groups,
+            "exact_groups": self.exact_groups.then_some(true),
+        })
     }
 
     fn start_options(&self, is_check: bool) -> StartOptions {

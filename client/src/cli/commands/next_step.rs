@@ -115,18 +115,9 @@ fn reusable_request(info: &Value, wait: Option<Duration>) -> Option<String> {
     usual.filter(|_| lacks_approval(info)).and_then(plan_id)
 }
 
-/// The approved plans that may equal this one. A daemon before 0.1.6 does not compare plans, but it
-/// refuses one of another user or with other parameters, and leaves it unused.
-fn approved_plans(session: &mut CliSession, info: &Value) -> Result<Vec<String>, CliError> {
-    if info["open_plan"]["equal"].is_array() {
-        let approved = equal_requests(info).into_iter().filter(|it| it["approved_by"].is_string());
-        return Ok(approved.filter_map(plan_id).collect());
-    }
-    let list = session.client()?.run("approval_list", json!({}), &StartOptions::volatile());
-    let rows = list.ok().and_then(|it| it.result_output).unwrap_or_default();
-    let rows = rows.as_array().into_iter().flatten().rev();
-    let approved = rows.filter(|row| row["name"] == info["name"] && row["state"] == "approved");
-    Ok(approved.filter_map(plan_id).collect())
+fn approved_plans(info: &Value) -> Vec<String> {
+    let approved = equal_requests(info).into_iter().filter(|it| it["approved_by"].is_string());
+    approved.filter_map(plan_id).collect()
 }
 
 /// Runs a change that its user has confirmed. If the two-person rule refuses it, this applies the
@@ -154,7 +145,7 @@ pub(super) fn run_or_ask(
         return Ok(planned);
     }
     let info = session.client()?.info(&planned.result_jobid)?;
-    for plan in approved_plans(session, &info)? {
+    for plan in approved_plans(&info) {
         match run(session, &StartOptions { plan: Some(plan), ..options.clone() }) {
             Err(CliError::Call(error)) if error.field() == Some("plan") => {}
             ended => return ended,

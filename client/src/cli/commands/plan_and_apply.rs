@@ -34,7 +34,7 @@ impl RunnableSubcommand for PlanJobCommand {
         if !next_step::print(session, &result, Intent::Request, true) && result.result_code == 0 {
             session.print_note_to_stderr(match invocation.volatile {
                 true => "--volatile saves no plan",
-                false => "no plan is saved: the job only reads, or a node is older",
+                false => "no plan is saved, because the job only reads",
             });
         }
         Ok(status)

@@ -51,16 +51,7 @@ fn print_command_output(
     let mut buffered = Vec::new();
     let mut printed = 0;
     while let Some(at) = from {
-        let piece = match client.output_piece(job, command, at) {
-            Ok(piece) => piece,
-            // An older master can only return the output as one string.
-            Err(error) if at == 0 && error.code() == Some(ErrorCode::UnknownMethod) => {
-                let text = client.command_output(job, command)?;
-                session.print(&render_command_output(&text, &session.screen))?;
-                return Ok(CliExitStatus::Ok);
-            }
-            Err(error) => return Err(error.into()),
-        };
+        let piece = client.output_piece(job, command, at)?;
         bytes += piece.bytes.len() as u64;
         if is_raw {
             session.print_bytes(&piece.bytes)?;

@@ -91,8 +91,7 @@ pub fn render_child_jobs(info: &Value, client: &Client, screen: &OutputSettings)
     let mut filter = Map::from_iter([("whole".to_owned(), json!(info.job))]);
     filter.insert("limit".to_owned(), json!(1000));
     // Fetch the child jobs from the history, with the filter `whole`, which selects jobs by their
-    // parent's id. Ignore errors, because a master that runs an older version does not support that
-    // filter.
+    // parent's id. An error only shortens the list.
     let records = client.history_pages(filter).map_while(Result::ok).flat_map(|page| page.records);
     let records = records.map(|record| JobInfo::read(&record));
     let mut ended =

@@ -47,9 +47,7 @@ impl ConfigImportCommand {
         find_expressions(&path, &value, &mut warnings);
         session.print_warnings(warnings);
         notes.iter().for_each(|note| session.print_note_to_stderr(note));
-        // The parameter `nulls: keep` makes `config_merge` store null values instead of deleting
-        // their keys. Send it only if the file has a null, because an older master does not know
-        // this parameter.
+        // Without `keep`, a null would delete its key.
         let nulls = if contains_null(&value) { json!("keep") } else { Value::Null };
         let change = PreviewedConfigChange {
             job: "config_merge",

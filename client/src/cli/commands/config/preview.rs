@@ -5,7 +5,6 @@ use crate::cli::output::cli_error::CliError;
 use crate::cli::session::CliSession;
 use serde_json::Value;
 use tiebeam_proto::ResultObject;
-use tiebeam_proto::likely_secrets::looks_secret;
 use tiebeam_proto::record::is_hidden_secret;
 
 pub(super) fn diff_of(preview: &ResultObject) -> &Value {
@@ -30,13 +29,12 @@ pub(super) fn fetch(
         return recorded(session, job, params);
     }
     let options = StartOptions { dry_run: true, ..StartOptions::volatile() };
-    match session.client()?.run(job, params.clone(), &options) {
-        // Only a recorded dry run tells whether a secret is the stored one. Its record hides it.
-        Ok(preview) if replaces_only_secrets(diff_of(&preview)) => {}
-        Err(error) if error.field() == Some("volatile") => warn_of_secrets(session, &params),
-        preview => return Ok(preview?),
+    let preview = session.client()?.run(job, params.clone(), &options)?;
+    // Only a recorded dry run tells whether a secret is the stored one. Its record hides it.
+    if replaces_only_secrets(diff_of(&preview)) {
+        return recorded(session, job, params);
     }
-    recorded(session, job, params)
+    Ok(preview)
 }
 
 /// Whether this `config_set` would encrypt its value. A permit's holder may not read the schemas.
@@ -52,28 +50,4 @@ pub(super) fn is_marked(session: &mut CliSession, params: &Value) -> Result<bool
 fn replaces_only_secrets(diff: &Value) -> bool {
     let is_secret = |it: &Value| is_hidden_secret(&it["old"]) && is_hidden_secret(&it["value"]);
     diff.as_array().is_some_and(|all| !all.is_empty() && all.iter().all(is_secret))
-}
-
-fn warn_of_secrets(session: &CliSession, params: &Value) {
-    fn collect(path: &str, value: &Value, found: &mut Vec<String>) {
-        match value.as_object() {
-            Some(_) if is_hidden_secret(value) => {}
-            Some(map) => {
-                map.iter().for_each(|(key, it)| collect(&format!("{path}/{key}"), it, found))
-            }
-            None if looks_secret(path.rsplit('/').next().unwrap_or(path), value) => {
-                found.push(path.to_owned())
-            }
-            None => {}
-        }
-    }
-    let mut found = Vec::new();
-    collect(params["path"].as_str().unwrap_or_default(), &params["value"], &mut found);
-    if !found.is_empty() {
-        session.print_warnings(vec![format!(
-            "this older master records each preview, so the history will keep these likely \
-             secrets in clear, unless a schema marks them: {}",
-            found.join(", ")
-        )]);
-    }
 }

@@ -191,12 +191,8 @@ pub(super) fn last_change_revision(
     if may_run(session, "config_get", path)? {
         match session.client()?.values(&[path]) {
             Ok(values) => return Ok(json!(values.paths.get(path).map(|entry| entry.revision))),
-            // An older daemon lacks the method, and the job names a bad path as its parameter.
-            Err(error)
-                if matches!(
-                    error.code(),
-                    Some(ErrorCode::UnknownMethod | ErrorCode::InvalidArguments)
-                ) => {}
+            // The job names a bad path as its parameter.
+            Err(error) if error.code() == Some(ErrorCode::InvalidArguments) => {}
             Err(error) => return Err(error.into()),
         }
     }

@@ -84,9 +84,7 @@ fn write(file: &Path, reading: &Reading) -> std::io::Result<()> {
     if let Some(error) = open(file).err().filter(|error| error.kind() != ErrorKind::NotFound) {
         return Err(error);
     }
-    let origin = reading
-        .origin
-        .ok_or_else(|| Error::other("it needs 1 to 256 paths, and nodes from 0.1.5 on"))?;
+    let origin = reading.origin.ok_or_else(|| Error::other("it needs 1 to 256 paths"))?;
     let paths = reading.masked.iter().map(|(path, masked)| {
         (path.clone(), masked.clone().zip(reading.plain[path].clone()).map(Into::into))
     });

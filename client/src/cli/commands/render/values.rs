@@ -73,7 +73,7 @@ fn explain_login(error: Error) -> Error {
 pub(crate) struct Snapshot {
     paths: Vec<String>,
     pub masked: Masked,
-    /// `None` before the first read, and with a daemon that lacks `values`.
+    /// `None` before the first read, and with more paths than `values` takes.
     known: Option<Values>,
     pub(super) report: Report,
 }
@@ -119,7 +119,7 @@ impl Snapshot {
             }
             None => return self.refresh_by_path(client).await,
         };
-        self.store(client, answer).await
+        self.store(answer)
     }
 
     /// Sends the report at once, and leaves the values as they are.
@@ -136,7 +136,7 @@ impl Snapshot {
         while let Some(known) = &self.known {
             let (version, origin) = (self.version(), self.origin());
             let answer = client.poll_values(known, POLL, self.report.to_json()).await;
-            self.store(client, answer).await?;
+            self.store(answer)?;
             let is_retried = self.retried() != origin.and_then(|it| it.retried);
             if self.version() != version || self.is_restored_since(origin) || is_retried {
                 return Ok(());
@@ -149,15 +149,12 @@ impl Snapshot {
     pub fn is_restored_since(&self, earlier: Option<Origin>) -> bool {
         match (self.origin(), earlier) {
             (Some(now), Some(earlier)) => !now.continues(&earlier),
-            // A cluster that has just been upgraded tells its origin for the first time.
+            // A template that has lost some of its paths gets an origin for the first time.
             (now, _) => now.is_some(),
         }
     }
 
-    async fn store(&mut self, client: &Client, answer: Result<Values, Error>) -> Result<(), Error> {
-        if answer.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::UnknownMethod)) {
-            return self.refresh_by_path(client).await;
-        }
+    fn store(&mut self, answer: Result<Values, Error>) -> Result<(), Error> {
         let paths = &self.known.insert(answer.map_err(explain_login)?).paths;
         self.masked = paths.iter().map(|(path, it)| (path.clone(), it.value.clone())).collect();
         Ok(())
@@ -170,7 +167,7 @@ impl Snapshot {
     }
 }
 
-/// Without `values`, the paths are read until two passes agree.
+/// Paths that do not fit into one call of `values` are read until two passes agree.
 async fn fetch(client: &Client, paths: &[String]) -> Result<Masked, Error> {
     let mut values = Masked::new();
     for _ in 0..if paths.len() > 1 { PASSES_MAX } else { 1 } {
