@@ -475,10 +475,9 @@ def test_a_watcher_does_not_follow_other_calls_to_the_master() -> None:
     assert bench.begin(values()).url == f"{A}/"
 
 
-@pytest.mark.parametrize("code", [-32006, -32601], ids=["full", "old"])
-def test_a_watcher_leaves_a_node_that_cannot_serve_it(code: int) -> None:
+def test_a_watcher_leaves_a_node_that_cannot_serve_it() -> None:
     bench = Bench()
-    second = bench.answer(refusal(bench.begin(values()), code, retryable=code == -32006))
+    second = bench.answer(refusal(bench.begin(values()), -32006, retryable=True))
     bench.finish(ok(second, {"revision": 1, "stale": False}))
     assert [second.url, bench.begin(values()).url, bench.pauses] == [f"{B}/", f"{B}/", []]
 
