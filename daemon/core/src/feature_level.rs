@@ -88,31 +88,21 @@ pub const ROTATION: u32 = QUEUES;
 /// From this feature level on, requests for an approval can be listed and rejected, and a schedule
 /// can be paused without one.
 pub const APPROVAL_REQUESTS: u32 = QUEUES;
-/// From this feature level on, a permit can free its holder from approvals.
-pub const FREE_PERMITS: u32 = QUEUES;
-/// From this feature level on, `config_schema_set` takes `secrets`.
-pub const SECRET_LISTS: u32 = QUEUES;
 /// From this feature level on, the master knows the servers that render, and a template can have a
 /// `timeout_s`.
 pub const SERVER_REPORTS: u32 = QUEUES;
 /// From this feature level on, a reboot's ladder has the step `shutdown`, and an action remembers
 /// the level at which it began.
 pub const SHUTDOWN_STEP: u32 = QUEUES;
-/// From this feature level on, every node can tell servers to try a value again.
-pub const SERVER_RETRY: u32 = 23;
 /// From this feature level on, a job skips a node that was suspended after the job had begun.
 pub const LATE_SUSPENSION: u32 = 23;
 /// From this feature level on, State keeps replaced secrets for a day, so that an undo has them.
 pub const KEPT_SECRETS: u32 = 23;
 /// From this feature level on, every master can run `config_move`.
 pub const MOVES: u32 = 23;
-/// From this feature level on, a permit for paths can allow to mark secrets and to list servers.
-pub const TEAM_PERMITS: u32 = 23;
 /// From this feature level on, a rollout watches the machines that it has resumed, a reboot waits
 /// for a slow shutdown, and actions take `group:sinfo`.
 pub const SLURM_WATCH: u32 = 23;
-/// From this feature level on, every node can read an image with `fits.types`.
-pub const IMAGE_TYPES: u32 = 23;
 /// From this feature level on, a snapshot stores the configurations of running jobs as patches.
 pub const BASE_PATCHES: u32 = 23;
 /// From this feature level on, apply checks a new schema, and not all the others again.
