@@ -281,7 +281,9 @@ pub fn home_directory() -> Option<PathBuf> {
 }
 
 fn read_client_file(path: &Path) -> Result<ClientConfigFile, Error> {
-    match std::fs::read_to_string(path) {
+    let decode =
+        |bytes: Vec<u8>| tiebeam_proto::text::decode(&bytes).map_err(std::io::Error::other);
+    match std::fs::read(path).and_then(decode) {
         Ok(text) if text.trim().is_empty() => Ok(ClientConfigFile::default()),
         Ok(text) => tiebeam_proto::yaml::from_str(&text).map_err(|error| {
             invalid(format!("{} is not as it should be: {error}", path.display()))

@@ -19,10 +19,11 @@ impl Secret {
     /// Reads a file that contains only the secret. Trailing newlines are removed.
     ///
     /// # Errors
-    /// The file cannot be read, or is not UTF-8.
+    /// The file cannot be read, or is neither UTF-8 nor UTF-16.
     pub fn read(path: &Path) -> std::io::Result<Secret> {
-        let text = Zeroizing::new(std::fs::read_to_string(path)?);
-        let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
+        let bytes = Zeroizing::new(std::fs::read(path)?);
+        let text = tiebeam_proto::text::decode(&bytes).map_err(std::io::Error::other)?;
+        let text = Zeroizing::new(text);
         Ok(Secret::new(text.trim_end_matches(['\r', '\n'])))
     }
 
@@ -54,6 +55,8 @@ mod tests {
             std::fs::write(&path, text).unwrap();
             assert_eq!(Secret::read(&path).unwrap().expose(), "pw");
         }
+        std::fs::write(&path, b"\xff\xfep\0w\0\r\0\n\0").unwrap();
+        assert_eq!(Secret::read(&path).unwrap().expose(), "pw");
         std::fs::remove_file(&path).unwrap();
     }
 }

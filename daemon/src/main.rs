@@ -264,23 +264,23 @@ fn read_join_token(
     file: Option<PathBuf>,
 ) -> std::io::Result<Secret<String>> {
     let text = match (given.as_deref(), file) {
-        (_, Some(file)) => std::fs::read_to_string(&file).map_err(|error| {
+        (_, Some(file)) => Secret::read(&file).map_err(|error| {
             std::io::Error::new(error.kind(), format!("cannot read {}: {error}", file.display()))
         })?,
         (Some("-") | None, None) => {
             let mut line = String::new();
             std::io::stdin().read_line(&mut line)?;
-            line
+            Secret::new(line)
         }
         (Some(text), None) => {
             eprintln!(
                 "tiebeamd: everyone on this machine can read the token among the arguments; \
                  --token - and --token-file keep it to you"
             );
-            text.to_owned()
+            Secret::new(text.to_owned())
         }
     };
-    Ok(Secret::new(text.lines().next().unwrap_or_default().to_owned()))
+    Ok(Secret::new(text.expose().lines().next().unwrap_or_default().to_owned()))
 }
 
 fn daemon_exit_code(result: Result<(), DaemonRunError>) -> ExitCode {

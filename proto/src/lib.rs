@@ -32,6 +32,7 @@ pub mod result;
 pub mod rollout;
 pub mod rows;
 pub mod sign_on;
+pub mod text;
 pub mod time;
 pub mod timeline;
 pub mod whole_floats;

@@ -10,7 +10,7 @@ pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
     let distance_max = (typed.len() / 3).min(2);
     let rated = candidates.into_iter().filter_map(|candidate| {
         let name = normalize_name(candidate);
-        let edits = edit_distance(&typed, &name);
+        let edits = strsim::generic_levenshtein(&typed, &name);
         let is_short_for =
             typed.len() > 2 && typed.first() == name.first() && is_subsequence(&typed, &name);
         (edits <= distance_max || is_short_for).then_some((edits, candidate))
@@ -27,25 +27,6 @@ fn normalize_name(name: &str) -> Vec<char> {
 fn is_subsequence(short: &[char], long: &[char]) -> bool {
     let mut rest = long.iter();
     short.iter().all(|c| rest.any(|other| other == c))
-}
-
-/// The Levenshtein distance between two words.
-fn edit_distance(one: &[char], other: &[char]) -> usize {
-    let mut row: Vec<usize> = (0..=other.len()).collect();
-    for (at, c) in one.iter().enumerate() {
-        let mut before = at;
-        let mut left = at + 1;
-        for (place, d) in row.iter_mut().skip(1).zip(other) {
-            let changed = before + usize::from(c != d);
-            before = *place;
-            left = changed.min(before + 1).min(left + 1);
-            *place = left;
-        }
-        if let Some(first) = row.first_mut() {
-            *first = at + 1;
-        }
-    }
-    row.last().copied().unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -68,12 +49,5 @@ mod tests {
         ] {
             assert_eq!(nearest(word, names), meant, "{word}");
         }
-    }
-
-    #[test]
-    fn edit_distance_counts_edits() {
-        let edits =
-            |one: &str, other: &str| edit_distance(&normalize_name(one), &normalize_name(other));
-        assert_eq!((edits("kitten", "sitting"), edits("", "abc"), edits("abc", "")), (3, 3, 3));
     }
 }

@@ -8,7 +8,7 @@
 pub fn text(bytes: &[u8]) -> String {
     // Fall back to lossy decoding if the file is neither UTF-8 nor UTF-16. That cannot damage a
     // valid certificate or key, because the data between the BEGIN and END lines is ASCII.
-    let text = crate::yaml::decode(bytes);
+    let text = crate::text::decode(bytes);
     let text = text.unwrap_or_else(|_| String::from_utf8_lossy(bytes).into_owned());
     text.replace('\u{feff}', "").replace("----------BEGIN ", "-----\n-----BEGIN ")
 }

@@ -15,6 +15,7 @@ mod syntax_hints;
 
 pub use plain::plain;
 
+use crate::text::DecodeError;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -136,30 +137,10 @@ impl Node {
     }
 }
 
-/// Decodes a file as UTF-8, or as UTF-16 with a byte order mark, which some Windows programs write.
-///
-/// # Errors
-/// Fails if the file is in neither encoding.
-pub fn decode(bytes: &[u8]) -> Result<String, YamlError> {
-    let unit = match bytes {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => {
-            return std::str::from_utf8(bytes)
-                .map(str::to_owned)
-                .map_err(|error| utf8_error(bytes, &error));
-        }
-    };
-    let units =
-        bytes.chunks(2).map(|pair| unit([pair[0], pair.get(1).copied().unwrap_or_default()]));
-    let text: Result<String, _> = char::decode_utf16(units).collect();
-    text.map_err(|_| Place { line: 1, column: 1 }.error_here("it is neither UTF-8 nor UTF-16"))
-}
-
-fn utf8_error(bytes: &[u8], error: &std::str::Utf8Error) -> YamlError {
-    let before = bytes.get(..error.valid_up_to()).unwrap_or_default();
-    let place = Place::at_end_of(&String::from_utf8_lossy(before));
-    place.error_here("a character that is no UTF-8: save the file as UTF-8")
+impl From<DecodeError> for YamlError {
+    fn from(DecodeError { line, column }: DecodeError) -> YamlError {
+        Place { line, column }.error_here(DecodeError::REASON)
+    }
 }
 
 /// Parses one document. Returns `None` if the input has only whitespace and comments.

@@ -52,7 +52,7 @@ pub fn parsers() -> Vec<Parser> {
 }
 
 fn read_yaml(input: &[u8]) -> bool {
-    let Ok(text) = yaml::decode(input) else { return false };
+    let Ok(text) = tiebeam_proto::text::decode(input) else { return false };
     let Ok(Some(node)) = yaml::read(&text) else { return false };
     node.warnings_for_ambiguous_numbers(&text, &["/base"]);
     node.to_value().is_ok()

@@ -26,6 +26,14 @@ impl<T: Zeroize> Secret<T> {
     }
 }
 
+impl Secret<String> {
+    /// Reads a file that a person has saved.
+    pub fn read(path: &std::path::Path) -> std::io::Result<Secret<String>> {
+        let bytes = Secret::new(std::fs::read(path)?);
+        tiebeam_proto::text::decode(bytes.expose()).map(Secret).map_err(std::io::Error::other)
+    }
+}
+
 impl<T: Zeroize> From<T> for Secret<T> {
     fn from(value: T) -> Secret<T> {
         Secret::new(value)

@@ -193,9 +193,9 @@ fn read_or_generate_password(
     options: &ClusterInitOptions,
 ) -> Result<(Secret<String>, Option<Secret<String>>), ClusterInitError> {
     if let Some(file) = &options.admin_password_file {
-        let text = std::fs::read_to_string(file)
+        let text = Secret::read(file)
             .map_err(|error| ClusterInitError::PasswordFile(file.clone(), error))?;
-        let line = text.lines().next().unwrap_or_default().to_owned();
+        let line = text.expose().lines().next().unwrap_or_default().to_owned();
         return Ok((Secret::new(line), None));
     }
     let made = hex(&random_bytes::<12>().map_err(ClusterInitError::Keys)?);

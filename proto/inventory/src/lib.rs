@@ -119,14 +119,13 @@ pub fn decode_inventory_text(bytes: &[u8]) -> Result<String, String> {
     if bytes.starts_with(b"PK\x03\x04") || bytes.starts_with(b"\xd0\xcf\x11\xe0") {
         return Err("it is a workbook or an archive; save the sheet as CSV".to_owned());
     }
-    let guess = match bytes {
-        [_, 0, _, 0, ..] => encoding_rs::UTF_16LE,
-        [0, _, 0, _, ..] => encoding_rs::UTF_16BE,
-        _ if std::str::from_utf8(bytes).is_ok() => encoding_rs::UTF_8,
-        _ => encoding_rs::WINDOWS_1252,
+    let fallback = |encoding: &'static encoding_rs::Encoding| encoding.decode(bytes).0.into_owned();
+    let text = match bytes {
+        [_, 0, _, 0, ..] => fallback(encoding_rs::UTF_16LE),
+        [0, _, 0, _, ..] => fallback(encoding_rs::UTF_16BE),
+        _ => tiebeam_proto::text::decode(bytes)
+            .unwrap_or_else(|_| fallback(encoding_rs::WINDOWS_1252)),
     };
-    // If the file starts with a byte order mark, `decode` uses that encoding instead of `guess`.
-    let (text, _, _) = guess.decode(bytes);
     // DOS programs end a file with Ctrl-Z.
     let text = text.trim_end_matches('\u{1a}');
     if let Some(at) = text.find(|c: char| c.is_control() && !"\t\r\n".contains(c)) {

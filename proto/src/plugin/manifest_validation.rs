@@ -308,7 +308,7 @@ impl PluginManifest {
         if bytes.len() > MANIFEST_BYTES_MAX {
             return Err(error(top, "the file may have 64 KiB".to_owned()));
         }
-        let text = yaml::decode(bytes)?;
+        let text = crate::text::decode(bytes)?;
         let document = yaml::read(&text)?;
         let document = document.ok_or_else(|| error(top, "the file is empty".to_owned()))?;
         let manifest: PluginManifest = yaml::from_str(&text).map_err(|mut error| {

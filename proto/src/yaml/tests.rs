@@ -124,18 +124,6 @@ fn files_are_read_as_other_programs_wrote_them() {
 }
 
 #[test]
-fn utf16_and_utf8_with_a_bom_are_decoded() {
-    let units = |text: &str| text.encode_utf16().collect::<Vec<_>>();
-    let little: Vec<u8> = units("\u{feff}a: ü").into_iter().flat_map(u16::to_le_bytes).collect();
-    let big: Vec<u8> = units("\u{feff}a: ü").into_iter().flat_map(u16::to_be_bytes).collect();
-    for bytes in [little.as_slice(), &big, "\u{feff}a: ü".as_bytes()] {
-        assert_eq!(value(&decode(bytes).unwrap()), json!({"a": "ü"}));
-    }
-    let error = decode(b"a: x\nb: gr\xfc\xdfe").unwrap_err();
-    assert_eq!((error.line, error.column), (2, 6), "{error}");
-}
-
-#[test]
 fn a_scalar_preserves_its_source_text() {
     for text in ["[a, 1.10, 0x1F, True, 'no']", "[\"a\", 1.10, 31, true, \"no\"]"] {
         let texts = read(text).unwrap().unwrap().texts().unwrap();

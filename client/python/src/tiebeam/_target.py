@@ -7,6 +7,7 @@ request and never by `repr`.
 from __future__ import annotations
 
 import base64
+import codecs
 import json
 import os
 import re
@@ -31,6 +32,13 @@ PORT_DEFAULT = 20003
 _TOKEN = re.compile("[!-~]+")
 
 
+def _read_text(path: PathText) -> str:
+    """Reads UTF-8, or UTF-16 with a byte order mark, as Windows programs write it."""
+    data = Path(path).read_bytes()
+    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    return data.decode("utf-16" if is_utf16 else "utf-8-sig")
+
+
 class FileToken(str):
     """A token that remembers its file, in which an operator may replace it."""
 
@@ -38,7 +46,7 @@ class FileToken(str):
 
     @classmethod
     def read(cls, path: PathText) -> FileToken:
-        token = cls(Path(path).read_text(encoding="utf-8"))
+        token = cls(_read_text(path))
         token.path = Path(path).absolute()
         return token
 
@@ -149,7 +157,7 @@ def target(
     if not timeout > 0:
         raise ValueError("`timeout` is a number of seconds above 0")
     if password_file is not None:
-        password = Path(password_file).read_text(encoding="utf-8").rstrip("\r\n")
+        password = _read_text(password_file).rstrip("\r\n")
     token_file = token.path if isinstance(token, FileToken) else None
     if token is not None:
         token = token.strip()

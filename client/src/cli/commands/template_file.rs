@@ -23,7 +23,7 @@ pub(super) fn read_bytes(path: &Path) -> Result<Vec<u8>, CliError> {
 pub(super) fn read_template(path: &Path) -> Result<Value, CliError> {
     let unusable =
         |why: &dyn std::fmt::Display| CliError::usage(format!("{}: {why}", path.display()));
-    let text = yaml::decode(&read_bytes(path)?).map_err(|error| unusable(&error))?;
+    let text = tiebeam_proto::text::decode(&read_bytes(path)?).map_err(|error| unusable(&error))?;
     let document = yaml::read(&text).map_err(|error| unusable(&error))?;
     let mut document = document.ok_or_else(|| unusable(&"it is empty"))?;
     document.stringify_scalars_at(&STRING_POINTERS);

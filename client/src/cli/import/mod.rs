@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use std::path::Path;
 use tiebeam_proto::limits::APP_VALUE_BYTES_MAX;
 use tiebeam_proto::path::escape;
-use tiebeam_proto::yaml;
+use tiebeam_proto::text;
 
 /// A format other than YAML and JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -59,7 +59,7 @@ impl Format {
 
     /// The format of an export.
     pub fn of_export(bytes: &[u8]) -> Option<Format> {
-        let text = decode(Format::Etcd, bytes).ok()?;
+        let text = text::decode(bytes).ok()?;
         // The beginning is enough, so that a damaged export gets the error of its own reader.
         let start = String::from_iter(text.chars().filter(|it| !it.is_whitespace()).take(32));
         let json: Value = serde_json::from_str(&text).unwrap_or_default();
@@ -99,14 +99,17 @@ impl Settings {
     }
 }
 
-fn decode(format: Format, bytes: &[u8]) -> Result<String, String> {
-    let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
-    let text = match yaml::decode(bytes) {
+/// Returns the text with Unix's line ends.
+fn read_text(format: Format, bytes: &[u8]) -> Result<String, String> {
+    let text = match text::decode(bytes) {
         Ok(text) => text,
-        Err(_) if format == Format::Properties => bytes.iter().copied().map(char::from).collect(),
+        Err(_) if format == Format::Properties => {
+            let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
+            bytes.iter().copied().map(char::from).collect()
+        }
         Err(error) => return Err(error.to_string()),
     };
-    let text = text.strip_prefix('\u{feff}').unwrap_or(&text).replace("\r\n", "\n");
+    let text = text.replace("\r\n", "\n");
     Ok(if format == Format::Toml { text } else { text.replace('\r', "\n") })
 }
 
@@ -132,7 +135,7 @@ fn find_unfit(above: &str, values: &Map<String, Value>, refused: &mut Vec<String
 /// # Errors
 /// The line and cause of a syntax error, or all keys that cannot be stored.
 pub fn read(format: Format, bytes: &[u8]) -> Result<Settings, String> {
-    let text = decode(format, bytes)?;
+    let text = read_text(format, bytes)?;
     let mut settings = match format {
         Format::Consul => exports::consul(&text)?,
         Format::Etcd => exports::etcd(&text)?,
@@ -140,7 +143,7 @@ pub fn read(format: Format, bytes: &[u8]) -> Result<Settings, String> {
         Format::Properties => properties::read(&text)?,
         Format::Toml => toml_file::read(&text)?,
     };
-    if let Err(error) = yaml::decode(bytes) {
+    if let Err(error) = text::decode(bytes) {
         settings
             .warnings
             .push(format!("line {} is not UTF-8, so all is read as Latin-1", error.line));

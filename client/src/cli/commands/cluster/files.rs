@@ -40,7 +40,7 @@ fn unusable(place: impl std::fmt::Display, why: impl std::fmt::Display) -> CliEr
 fn read_map(file: &Path, explain: fn(YamlError) -> String) -> Result<(String, Node), CliError> {
     let bytes = read_file_limited(&file.to_string_lossy(), FILE_BYTES_MAX, "a definition's file")?;
     let invalid = |error| unusable(file.display(), explain(error));
-    let text = yaml::decode(&bytes).map_err(invalid)?;
+    let text = tiebeam_proto::text::decode(&bytes).map_err(|error| invalid(error.into()))?;
     match yaml::read(&text).map_err(invalid)? {
         Some(node) if matches!(node.content, Content::Map(_)) => Ok((text, node)),
         Some(Node { content: Content::Scalar { value: Ok(Value::Null), .. }, .. }) | None => {

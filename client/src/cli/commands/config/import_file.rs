@@ -5,6 +5,7 @@ use crate::cli::output::cli_error::CliError;
 use serde_json::{Map, Value};
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
+use tiebeam_proto::text::decode;
 use tiebeam_proto::yaml::{self, YamlError};
 
 #[derive(clap::Args, Clone, Debug, Default)]
@@ -55,13 +56,13 @@ fn splits_a_quoted_variable(value: &Value) -> bool {
 }
 
 fn is_yaml_map(bytes: &[u8]) -> bool {
-    let node = yaml::decode(bytes).and_then(|text| yaml::read(&text)).ok().flatten();
+    let node = decode(bytes).ok().and_then(|text| yaml::read(&text).ok()?);
     node.is_some_and(|it| matches!(it.content, yaml::Content::Map(_)))
 }
 
 /// Whether the file has sections in brackets, and is none of the formats that can be read.
 fn is_ini(extension: &std::ffi::OsStr, bytes: &[u8]) -> bool {
-    let text = yaml::decode(bytes).unwrap_or_default();
+    let text = decode(bytes).unwrap_or_default();
     let is_heading = |line: &str| line.starts_with('[') && line.trim_end().ends_with(']');
     ["ini", "cfg", "conf", "cnf"].iter().any(|it| extension == *it)
         && text.lines().any(is_heading)
@@ -79,7 +80,7 @@ impl Source {
         let is_named_yaml = ["yaml", "yml", "json"].iter().any(|it| extension == *it);
         let name = self.file.display();
         let json_error =
-            yaml::decode(bytes).ok().filter(|it| extension == "json" && !it.trim().is_empty());
+            decode(bytes).ok().filter(|it| extension == "json" && !it.trim().is_empty());
         let json_error = json_error.and_then(|text| yaml::read_json(&text).err());
         match self.parse_yaml(bytes) {
             Ok(content)
@@ -137,7 +138,7 @@ impl Source {
     fn parse_yaml(&self, bytes: &[u8]) -> Result<Content, CliError> {
         let name = self.file.display();
         let invalid = |error: YamlError| CliError::usage(format!("{name}: {error}"));
-        let text = yaml::decode(bytes).map_err(invalid)?;
+        let text = decode(bytes).map_err(|error| invalid(error.into()))?;
         let choice = |count| format!("choose one with --document, from 1 to {count}");
         let document = match self.document {
             Some(number) => yaml::read_document(&text, number.get()).map_err(invalid)?,
