@@ -4,7 +4,7 @@
 use tiebeam_core::access::user_name_reuse::Visibility;
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{Job, State};
-use tiebeam_history::timeline::HistoryTimelineSubject;
+use tiebeam_history::timeline::{Subject, kinds};
 use tiebeam_proto::record::{JobRecord, Mode};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
@@ -18,7 +18,7 @@ const NAMED_MAX: usize = 3;
 pub(super) fn describe_live_jobs(
     state: &State,
     viewer: &Visibility,
-    is_about: impl Fn(&Job) -> bool,
+    about: Option<&Subject>,
     until: Option<Time>,
 ) -> Vec<String> {
     let is_relevant = |job: &&Job| {
@@ -27,7 +27,7 @@ pub(super) fn describe_live_jobs(
             && record.mode != Mode::DryRun
             && until.is_none_or(|until| record.stages.submitted <= Some(until))
             && viewer.can_see_job(&record.user, &record.job)
-            && is_about(job)
+            && is_about(job, about)
     };
     let queues = [
         ("has been running since", &state.running),
@@ -49,26 +49,26 @@ pub(super) fn describe_live_jobs(
 /// Whether an unfinished job concerns `subject`, the user, device or other thing that
 /// `what_happened` was asked about. Child jobs are left out if the subject is a user or the entire
 /// cluster.
-pub(super) fn is_about(job: &Job, subject: &HistoryTimelineSubject) -> bool {
+fn is_about(job: &Job, subject: Option<&Subject>) -> bool {
     let record = &job.record;
-    let aim = job.direct_device_action();
-    match subject {
-        HistoryTimelineSubject::Everything => record.part_of().is_none(),
-        HistoryTimelineSubject::User(user) => *record.user == **user && record.part_of().is_none(),
-        HistoryTimelineSubject::Device(_)
-        | HistoryTimelineSubject::Database(_)
-        | HistoryTimelineSubject::File(_) => {
-            subject.is_target_of(&Seen::read(&canonical::of_sorted(record)))
+    let Some(subject) = subject else { return record.part_of().is_none() };
+    let name = subject.name.as_str();
+    let seen = || Seen::read(&canonical::of_sorted(record));
+    match subject.kind.name {
+        "user" => *record.user == *name && record.part_of().is_none(),
+        "device" => seen().is_about_device(name),
+        "database" => {
+            &*record.name != "db_set"
+                && record.parameters.get("db_name").is_some_and(|own| own == name)
         }
-        HistoryTimelineSubject::Node(node) => {
-            aim.is_some_and(|aim| aim.member == Some(*node))
-                || aim.is_none() && record.commands.iter().any(|one| one.node == *node)
-        }
-        HistoryTimelineSubject::Path(path) => {
-            let reader = PathLock::read(path.as_str());
-            job.locks.iter().any(|lock| lock.conflicts_with(&reader))
-        }
-        HistoryTimelineSubject::Job(_) => false,
+        "file" | "bucket" => kinds::is_job_on_file(&seen(), name),
+        "node" => name.parse().is_ok_and(|node| match job.direct_device_action() {
+            Some(action) => action.member == Some(node),
+            None => record.commands.iter().any(|command| command.node == node),
+        }),
+        "path" => job.locks.iter().any(|lock| lock.conflicts_with(&PathLock::read(name))),
+        "job" => false,
+        _ => subject.is_in(&canonical::of_sorted(record)),
     }
 }
 

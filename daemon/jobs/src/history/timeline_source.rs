@@ -9,7 +9,6 @@ use serde_json::Value;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use tiebeam_core::Job;
 use tiebeam_core::access::user_name_reuse::Visibility;
 use tiebeam_core::device_action_state::PastDeviceAction;
 use tiebeam_core::job::wait::Wait;
@@ -18,7 +17,7 @@ use tiebeam_history::timeline::source::{
     HistoryScanCoverage, JobWaitReason, RecordVisitor, TimelineError, TimelineLiveStateSource,
     TimelineScanFilter, TimelineSource,
 };
-use tiebeam_history::timeline::{HistoryTimelineSubject, Problem, Subject};
+use tiebeam_history::timeline::{Problem, Subject};
 use tiebeam_proto::canonical;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::{Seen, rows};
@@ -175,22 +174,8 @@ impl TimelineLiveStateSource for JobHistoryTimelineSource<'_> {
         (!is_told).then(|| format!("It waits for {wait}."))
     }
 
-    fn describe_live_jobs(
-        &self,
-        about: &HistoryTimelineSubject,
-        until: Option<Time>,
-    ) -> Vec<String> {
-        let is_about = |job: &Job| live_job_summary::is_about(job, about);
-        live_job_summary::describe_live_jobs(&self.state, &self.viewer, is_about, until)
-    }
-
     fn describe_unfinished(&self, about: Option<&Subject>, until: Option<Time>) -> Vec<String> {
-        if let Some(released) = HistoryTimelineSubject::from_subject(about) {
-            return self.describe_live_jobs(&released, until);
-        }
-        let is_about =
-            |job: &Job| about.is_some_and(|it| it.is_in(&canonical::of_sorted(&job.record)));
-        live_job_summary::describe_live_jobs(&self.state, &self.viewer, is_about, until)
+        live_job_summary::describe_live_jobs(&self.state, &self.viewer, about, until)
     }
 
     fn describe_condition(&self, subject: &Subject) -> Vec<String> {

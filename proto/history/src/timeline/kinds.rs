@@ -253,7 +253,7 @@ fn is_about_token(record: &Record, name: &str) -> bool {
 }
 
 /// Whether the job changed the bucket of `path`, or a file at or below `path`.
-pub(super) fn is_job_on_file(record: &Seen, path: &str) -> bool {
+pub fn is_job_on_file(record: &Seen, path: &str) -> bool {
     let param = |name| record.parameters.get(name).and_then(|value| value.as_str());
     let folder = path.trim_end_matches('/');
     match &*record.name {

@@ -30,7 +30,6 @@ mod state;
 mod subject;
 mod template_timeline;
 mod timeline_scan;
-mod timeline_subject;
 mod triggers;
 mod user_timeline;
 mod wording;
@@ -39,7 +38,6 @@ pub use periods::periods;
 pub use problem::Problem;
 pub use query::{DEFAULT_LIMIT, DEFAULT_PERIOD_US, TimelineQuery};
 pub use subject::Subject;
-pub use timeline_subject::HistoryTimelineSubject;
 
 use query::HistoryTimelineReport;
 use serde_json::{Value, json};
@@ -53,17 +51,6 @@ use tiebeam_proto::timeline::rows::RowKind;
 /// ahead.
 const CLOCK_SKEW_US: i64 = 60_000_000;
 const LOG_HINT: &str = " With a permit, `tiebeam config log` lists the changes of others.";
-
-/// Like [`explain`], for the released subjects.
-///
-/// # Errors
-/// The subject does not exist, or the records cannot be read.
-pub fn what_happened(
-    question: &TimelineQuery<'_>,
-    about: &HistoryTimelineSubject,
-) -> Result<Value, TimelineError> {
-    explain(question, about.to_subject().as_ref())
-}
 
 /// Returns `{answers, rows, left_out, from, to}` about a subject, or else the whole cluster.
 ///

@@ -1,4 +1,4 @@
-//! A record with the members that the frozen [`Seen`] lacks.
+//! A record with the members that only an answer needs, and that a scan of [`Seen`] skips.
 
 use crate::cause::Cause;
 use serde::Deserialize;

@@ -5,12 +5,15 @@ use super::query::TimelineQuery;
 use super::record::Record;
 use super::source::{TimelineError, TimelineScanFilter};
 use super::subject::Subject;
-use super::timeline_subject::HistoryTimelineSubject;
+use super::user_timeline;
+use crate::index_fields::JobId;
 use tiebeam_proto::time::Time;
-use tiebeam_proto::timeline::narrow_changes_to_path;
+use tiebeam_proto::timeline::{Seen, narrow_changes_to_path};
 
 /// The number of records in which deleted namesakes are looked for.
 const LOOK_BACK: usize = 5_000;
+/// The jobs that can delete an account.
+const DELETING_JOBS: [&str; 3] = ["user_delete", "config_undo", "config_rollback"];
 
 impl Subject {
     /// Reads `KIND:NAME` or a bare name.
@@ -18,24 +21,28 @@ impl Subject {
     /// # Errors
     /// The name is unknown or ambiguous, or the records cannot be read.
     pub fn parse(question: &TimelineQuery<'_>, text: &str) -> Result<Subject, TimelineError> {
-        let released = || {
-            let about = HistoryTimelineSubject::parse(question, Some(text))?;
-            about.to_subject().ok_or_else(|| TimelineError(format!("there is no {text}")))
-        };
         if let Some((prefix, name)) = text.split_once(':')
             && let Some(kind) = kinds::ALL.iter().find(|kind| kind.name == prefix)
         {
             return match prefix {
-                "path" => released(),
-                "node" => released().or_else(|error| former_node(question, name)?.ok_or(error)),
+                "path" => path_subject(question, name)
+                    .ok_or_else(|| TimelineError(format!("there is no {text}"))),
+                "node" => {
+                    let node = node_id(question, name)?.map(|id| Subject::new(kind, id));
+                    let node = node.map_or_else(|| former_node(question, name), |it| Ok(Some(it)));
+                    let unknown = format!("{text} never was a member; node_list has the members");
+                    node?.ok_or(TimelineError(unknown))
+                }
                 "template" if is_only_on_servers(question, name)? => {
                     Ok(Subject::new(&kinds::SERVER, name))
                 }
                 _ => Ok(Subject::new(kind, name)),
             };
         }
-        let released = released();
-        if released.as_ref().is_ok_and(|it| *it.kind == kinds::JOB || is_inner_path(it)) {
+        let preferred = preferred(question, text)?;
+        if let Some(subject) = &preferred
+            && (*subject.kind == kinds::JOB || is_inner_path(subject))
+        {
             let schema = Subject::new(&kinds::SCHEMA, text);
             let entry = schema.entry().unwrap_or_default();
             let is_gone = text.contains('/') && question.value(text)?.is_none();
@@ -45,17 +52,14 @@ impl Subject {
                         .last_change(&entry, question.since.or(Some(question.default_since)))?
                         .is_some();
             let namesakes = Vec::from_iter(has_schema.then_some(schema));
-            return Ok(Subject { namesakes, ..released? });
+            return Ok(Subject { namesakes, ..subject.clone() });
         }
         let mut namesakes = present(question, text)?;
-        let subject = match released {
-            Ok(subject) if *subject.kind != kinds::PATH || !text.contains('/') => subject,
-            Err(error) if error.0.contains(super::timeline_subject::IS_AMBIGUOUS) => {
-                return Err(error);
-            }
-            released => match namesakes.first() {
+        let subject = match preferred {
+            Some(subject) if *subject.kind != kinds::PATH || !text.contains('/') => subject,
+            outer_path => match namesakes.first() {
                 Some(first) => first.clone(),
-                None => former(question, text)?.map_or(released, Ok)?,
+                None => former(question, text)?.or(outer_path).ok_or_else(|| unknown(text))?,
             },
         };
         // A thing that exists needs no search of the whole history for deleted namesakes.
@@ -68,6 +72,72 @@ impl Subject {
         namesakes.retain(|other| *other != subject);
         Ok(Subject { namesakes, ..subject })
     }
+}
+
+fn unknown(text: &str) -> TimelineError {
+    TimelineError(format!(
+        "{text} is not a path, node, user, job or other name. Give a path from its top, such as \
+         app/web/port. For something deleted long ago, write its kind first: user:{text}, \
+         template:{text} or path:{text}"
+    ))
+}
+
+/// The meaning of a bare name that wins over its namesakes of other kinds.
+fn preferred(question: &TimelineQuery<'_>, text: &str) -> Result<Option<Subject>, TimelineError> {
+    let of = |kind| Some(Subject::new(kind, text));
+    if JobId::parse(text).is_some() {
+        return Ok(of(&kinds::JOB));
+    }
+    let source = question.source;
+    // Do not reveal whether another user exists to a caller who may see only their own jobs.
+    let may_know = text == question.user || question.sees_all;
+    let is_user = may_know && source.is_user(text)?;
+    let node = node_id(question, text)?.filter(|node| question.names.contains_key(node));
+    let path = match path_subject(question, text) {
+        Some(path) if text.contains('/') || source.has_path(&path.name)? => Some(path),
+        _ => None,
+    };
+    let is_entry_of = |section: &str| source.has_path(&format!("{section}/{text}"));
+    Ok(match (is_user, node, path) {
+        (true, None, None) => of(&kinds::USER),
+        (false, Some(node), None) => Some(Subject::new(&kinds::NODE, node)),
+        (false, None, Some(path)) => Some(path),
+        (false, None, None) if may_know && is_entry_of("devices")? => of(&kinds::DEVICE),
+        (false, None, None) if is_entry_of("databases")? => of(&kinds::DATABASE),
+        (false, None, None) if may_know && is_former_user(question, text)? => of(&kinds::USER),
+        (false, None, None) => None,
+        _ => {
+            return Err(TimelineError(format!(
+                "{text} is several things: write user:{text}, node:{text} or path:{text}"
+            )));
+        }
+    })
+}
+
+/// Resolves a node's name or id. The id of a former node is accepted too.
+fn node_id(question: &TimelineQuery<'_>, name: &str) -> Result<Option<u32>, TimelineError> {
+    if let Some((node, _)) = question.names.iter().find(|(_, own)| *own == name) {
+        return Ok(Some(*node));
+    }
+    let Ok(node) = name.parse() else { return Ok(None) };
+    let has_joined = question.names.contains_key(&node) || question.source.has_been_member(node)?;
+    Ok(has_joined.then_some(node))
+}
+
+fn path_subject(question: &TimelineQuery<'_>, text: &str) -> Option<Subject> {
+    let path = question.source.parse_path(text).filter(|path| !path.is_empty())?;
+    Some(Subject::new(&kinds::PATH, path))
+}
+
+fn is_former_user(question: &TimelineQuery<'_>, name: &str) -> Result<bool, TimelineError> {
+    for job in DELETING_JOBS {
+        let query = TimelineScanFilter { name: Some(job), ..TimelineScanFilter::default() };
+        let changes_it = |record: &Seen| !user_timeline::account_changes(record, name).is_empty();
+        if !question.newest_records(query, 1, changes_it)?.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Any text with a slash reads as a path. Only one within a section can ever have had a value.

@@ -3,7 +3,6 @@
 //! of the history it covered.
 
 use super::subject::Subject;
-use super::timeline_subject::HistoryTimelineSubject;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -191,19 +190,9 @@ pub trait TimelineLiveStateSource {
     }
 
     /// One sentence each for the running, waiting and deferred jobs that were submitted by `until`.
-    fn describe_live_jobs(
-        &self,
-        about: &HistoryTimelineSubject,
-        until: Option<Time>,
-    ) -> Vec<String>;
+    fn describe_unfinished(&self, about: Option<&Subject>, until: Option<Time>) -> Vec<String>;
 
     fn describe_last_device_action(&self, device: &str) -> String;
-
-    /// Like `describe_live_jobs`, for every kind of subject.
-    fn describe_unfinished(&self, about: Option<&Subject>, until: Option<Time>) -> Vec<String> {
-        let about = HistoryTimelineSubject::from_subject(about);
-        about.map(|about| self.describe_live_jobs(&about, until)).unwrap_or_default()
-    }
 
     /// What the list of a subject's feature says of it now.
     fn describe_state(&self, _: &Subject) -> Vec<String> {
