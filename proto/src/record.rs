@@ -381,11 +381,17 @@ pub struct AuditRecord {
     /// The requested method, job or object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub object: Option<String>,
+    /// The path of a denied call. Records have it from feature level 20 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path: Option<String>,
     /// The source of the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<String>,
     /// The time of the first occurrence.
     pub time: Time,
+    /// The name of the caller's API token. Records have it from feature level 20 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token: Option<String>,
     /// The user who attempted the access. It is absent if the record only reports a total count.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
@@ -417,6 +423,9 @@ pub struct EventRecord {
     /// A second node involved in the event, such as the previous master after an election.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub other: Option<u32>,
+    /// The id that a `problem` and its `solved` share. Records have it from feature level 23 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
     /// A machine-readable detail.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
@@ -609,6 +618,8 @@ mod tests {
             user: text(),
             source: text(),
             object: text(),
+            path: text(),
+            token: text(),
             count: 1,
             time: Time(1),
         });
@@ -616,6 +627,7 @@ mod tests {
             after: Some(1),
             node: Some(11),
             other: Some(12),
+            problem: text(),
             reason: text(),
             text: text(),
             ..EventRecord::default()

@@ -39,36 +39,9 @@ pub struct SpooledAuditEvent {
 #[serde(rename_all = "snake_case")]
 pub enum NodeAuditEvent {
     /// An access record, such as a login or a denied call.
-    Access(AccessRecord),
+    Access(AuditRecord),
     /// An event that happened without a job.
     Event(NodeObservedClusterEvent),
-}
-
-/// The frozen [`AuditRecord`], and the members that it has from feature level 20 on.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct AccessRecord {
-    #[serde(flatten)]
-    pub record: AuditRecord,
-    /// The path of a denied call.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub path: Option<String>,
-    /// The name of the caller's API token.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub token: Option<String>,
-}
-
-impl From<AuditRecord> for AccessRecord {
-    fn from(record: AuditRecord) -> AccessRecord {
-        AccessRecord { record, path: None, token: None }
-    }
-}
-
-impl std::ops::Deref for AccessRecord {
-    type Target = AuditRecord;
-
-    fn deref(&self) -> &AuditRecord {
-        &self.record
-    }
 }
 
 /// An event as the node saw it.

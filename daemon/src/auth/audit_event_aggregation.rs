@@ -7,7 +7,6 @@
 
 use crate::local::cert_parsing::is_user_name;
 use std::collections::{BTreeMap, BTreeSet};
-use tiebeam_core::node_audit_events::AccessRecord;
 use tiebeam_proto::{
     record::{AuditRecord, FORMAT},
     time::Time,
@@ -134,7 +133,7 @@ impl AuditBuffer {
         object: Option<&str>,
         (now_ms, time): (u64, Time),
         AuditEventAggregationOptions { details, after, is_user }: AuditEventAggregationOptions<'_>,
-    ) -> Option<AccessRecord> {
+    ) -> Option<AuditRecord> {
         let user = is_user_name(user).then(|| user.to_owned());
         let mut key = (kind, source_without_port(source), user, None, [None, None]);
         let mut object = object.map(sanitize_and_truncate);
@@ -193,7 +192,7 @@ impl AuditBuffer {
     /// successful login. Returns `None` if there were none, or if they were already taken in the
     /// current 10 s window. That limit keeps alternating failed and successful logins from flooding
     /// the history.
-    pub fn take_login_failures(&mut self, user: &str, source: &str) -> Option<Vec<AccessRecord>> {
+    pub fn take_login_failures(&mut self, user: &str, source: &str) -> Option<Vec<AuditRecord>> {
         if self.open.is_empty() {
             return None;
         }
@@ -218,7 +217,7 @@ impl AuditBuffer {
         kind: AccessAuditEventKind,
         user: &str,
         source: &str,
-    ) -> Vec<AccessRecord> {
+    ) -> Vec<AuditRecord> {
         let key = (kind, source_without_port(source), Some(user.to_owned()), None, [None, None]);
         let counted = self.open.remove(&key).filter(|open| open.count > 0);
         counted.map(|open| build_record(&key, &open)).into_iter().collect()
@@ -239,7 +238,7 @@ impl AuditBuffer {
 
     /// Takes the records whose 10 s aggregation window has ended. Once a minute, also returns a
     /// record that counts the events which got no record of their own.
-    pub fn drain_due_records(&mut self, now_ms: u64) -> Vec<AccessRecord> {
+    pub fn drain_due_records(&mut self, now_ms: u64) -> Vec<AuditRecord> {
         let is_over = |since_ms: u64, span_ms: u64| now_ms.saturating_sub(since_ms) >= span_ms;
         let sum_is_due = is_over(self.sum_due_ms, MINUTE_MS);
         if sum_is_due {
@@ -249,7 +248,7 @@ impl AuditBuffer {
     }
 
     /// Takes all records at shutdown, including those that are still counting repeated events.
-    pub fn drain_all(&mut self) -> Vec<AccessRecord> {
+    pub fn drain_all(&mut self) -> Vec<AuditRecord> {
         self.take_records(|_| true, true)
     }
 
@@ -257,16 +256,16 @@ impl AuditBuffer {
         &mut self,
         is_complete: impl Fn(&RepeatedAuditEventAggregate) -> bool,
         with_suppressed: bool,
-    ) -> Vec<AccessRecord> {
+    ) -> Vec<AuditRecord> {
         let complete = self.open.extract_if(.., |_, open| is_complete(open));
         let repeated = complete.filter(|(_, open)| open.count > 0);
-        let mut records: Vec<AccessRecord> =
+        let mut records: Vec<AuditRecord> =
             repeated.map(|(key, open)| build_record(&key, &open)).collect();
         if let Some((count, time, after)) = self.suppressed.take_if(|_| with_suppressed) {
             let audit = "suppressed".to_owned();
             let sum =
                 AuditRecord { format: FORMAT, after, audit, count, time, ..AuditRecord::default() };
-            records.push(sum.into());
+            records.push(sum);
         }
         records.sort_by_key(|record| record.time);
         records
@@ -276,8 +275,8 @@ impl AuditBuffer {
 fn build_record(
     (kind, source, user, _, [token, path]): &AuditAggregationKey,
     open: &RepeatedAuditEventAggregate,
-) -> AccessRecord {
-    let record = AuditRecord {
+) -> AuditRecord {
+    AuditRecord {
         format: FORMAT,
         audit: kind.as_str().to_owned(),
         user: user.clone(),
@@ -286,9 +285,10 @@ fn build_record(
         after: open.after,
         count: open.count,
         time: open.time,
+        token: token.clone(),
+        path: path.clone(),
         ..AuditRecord::default()
-    };
-    AccessRecord { record, token: token.clone(), path: path.clone() }
+    }
 }
 
 fn source_without_port(source: &str) -> String {
@@ -324,7 +324,7 @@ mod tests {
         );
     }
 
-    fn summarize(records: &[AccessRecord]) -> Vec<(&str, Option<&str>, u64)> {
+    fn summarize(records: &[AuditRecord]) -> Vec<(&str, Option<&str>, u64)> {
         records.iter().map(|r| (r.audit.as_str(), r.user.as_deref(), r.count)).collect()
     }
 
@@ -428,7 +428,7 @@ mod tests {
                 (0, Time(0)),
                 AT_ONCE,
             );
-            first.and_then(|record| record.record.object)
+            first.and_then(|record| record.object)
         };
         assert_eq!(denied("config_set").as_deref(), Some("config_set"));
         assert_eq!(denied("user_delete").as_deref(), Some("user_delete"));

@@ -551,12 +551,12 @@ impl Authenticator {
         }
     }
 
-    fn spool_audit_records(&self, records: Vec<node_audit_events::AccessRecord>) {
+    fn spool_audit_records(&self, records: Vec<tiebeam_proto::record::AuditRecord>) {
         for mut record in records {
             // Remove the applied log index (`after`) from the audit record, and queue it beside the
             // record instead. The record must not contain this field while older members may not
             // support it, which is the case below feature level 3.
-            let after = record.record.after.take().unwrap_or_default();
+            let after = record.after.take().unwrap_or_default();
             drop(self.observations.append_observations(
                 after,
                 vec![node_audit_events::NodeAuditEvent::Access(record)],

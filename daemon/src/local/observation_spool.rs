@@ -179,8 +179,7 @@ impl AuditEventSpool {
         let mut pending = self.pending.lock();
         if pending.rows.is_empty() {
             let counts = std::mem::take(&mut pending.counts).into_values();
-            let rows: Vec<NodeAuditEvent> =
-                counts.map(|sum| NodeAuditEvent::Access(sum.into())).collect();
+            let rows: Vec<NodeAuditEvent> = counts.map(NodeAuditEvent::Access).collect();
             for fact in rows {
                 pending.push(after, fact);
             }
@@ -211,7 +210,7 @@ impl AuditEventSpool {
     pub fn next_audit_record_batch(&self) -> Vec<(u64, AuditRecord)> {
         let pending = self.pending.lock();
         let access = pending.rows.iter().filter_map(|row| match &row.fact {
-            NodeAuditEvent::Access(fact) => Some((row.number, fact.record.clone())),
+            NodeAuditEvent::Access(fact) => Some((row.number, fact.clone())),
             NodeAuditEvent::Event(_) => None,
         });
         access.take(BATCH_MAX).collect()
@@ -362,9 +361,11 @@ mod tests {
     }
 
     fn login_failed(nth: u64) -> NodeAuditEvent {
-        NodeAuditEvent::Access(
-            AuditRecord { audit: "login_failed".into(), count: nth, ..Default::default() }.into(),
-        )
+        NodeAuditEvent::Access(AuditRecord {
+            audit: "login_failed".into(),
+            count: nth,
+            ..Default::default()
+        })
     }
 
     fn numbers(observations: &AuditEventSpool) -> Vec<u64> {

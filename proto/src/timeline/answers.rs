@@ -55,7 +55,8 @@ fn describe_open_problems(placed: &[Placed], names: &Names) -> Vec<String> {
     let mut open: BTreeMap<_, &Placed> = BTreeMap::new();
     for one in placed {
         let Seen { node, reason, .. } = &one.seen;
-        let key = (*node, reason.as_deref(), one.seen.problem_subject(), one.seen.problem_id());
+        let key =
+            (*node, reason.as_deref(), one.seen.problem_subject(), one.seen.problem.as_deref());
         match one.seen.event.as_deref() {
             Some("problem") => {
                 // An upgrade reports the open problems again, now with their ids.

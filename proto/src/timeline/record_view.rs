@@ -50,9 +50,11 @@ pub struct Seen {
     pub count: u64,
     /// The source of the audited request.
     pub source: Option<String>,
-    /// The requested method, job or object, or the id of a problem.
-    #[serde(alias = "problem")]
+    /// The requested method, job or object.
     pub object: Option<String>,
+    /// The id that the events `problem` and `solved` of one problem share, from feature level 23
+    /// on.
+    pub problem: Option<String>,
     /// The event's name, for an event record.
     pub event: Option<String>,
     /// The node that an event is about.
@@ -190,12 +192,6 @@ impl Seen {
     /// Whether this record is the event with the given name.
     pub fn is(&self, event: &str) -> bool {
         self.event.as_deref() == Some(event)
-    }
-
-    /// The id that the events `problem` and `solved` of one problem share, from feature level 23
-    /// on.
-    pub fn problem_id(&self) -> Option<&str> {
-        self.object.as_deref().filter(|_| self.event.is_some())
     }
 
     /// The kind and the name of the thing that a `problem` or `solved` event is about.

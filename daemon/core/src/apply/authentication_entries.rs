@@ -14,7 +14,9 @@ impl State {
         facts: &[AuditRecord],
     ) -> ApplyResult {
         for fact in facts {
-            self.archive_record(entry, fact, None);
+            // This older kind of entry has never stored these two.
+            let record = AuditRecord { path: None, token: None, ..fact.clone() };
+            self.archive_record(entry, &record, None);
         }
         ApplyResult::Done
     }

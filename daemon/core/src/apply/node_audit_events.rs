@@ -3,7 +3,7 @@
 use super::ApplyContext;
 use crate::apply_effects::ApplyResult;
 use crate::node_audit_events::{
-    AccessRecord, AuditSpoolCursor, CLOCK_SLACK_US, NodeAuditEvent, NodeAuditEventBatch,
+    AuditSpoolCursor, CLOCK_SLACK_US, NodeAuditEvent, NodeAuditEventBatch,
     NodeObservedClusterEvent, SpooledAuditEvent,
 };
 use crate::replicated_state::State;
@@ -44,13 +44,11 @@ impl State {
             NodeAuditEvent::Access(fact) => {
                 let by = Some(by);
                 let log = Some(entry.index);
-                let record = AuditRecord { after, by, clock_offset_us, log, ..fact.record.clone() };
+                let mut record = AuditRecord { after, by, clock_offset_us, log, ..fact.clone() };
                 if self.feature_level < crate::feature_level::SITE_SAFETY {
-                    return self.archive_record(entry, &record, None);
+                    (record.path, record.token) = (None, None);
                 }
-                // A `Value` sorts the new members among the old ones.
-                let sorted = serde_json::json!(AccessRecord { record, ..fact.clone() });
-                self.archive_record(entry, &sorted, None);
+                self.archive_record(entry, &record, None);
             }
             NodeAuditEvent::Event(
                 observed @ NodeObservedClusterEvent {
@@ -63,7 +61,8 @@ impl State {
                     time,
                 },
             ) => {
-                let event = EventRecord {
+                let has_ids = self.feature_level >= crate::feature_level::OPEN_PROBLEMS;
+                let record = EventRecord {
                     after,
                     by,
                     clock_offset_us,
@@ -72,13 +71,12 @@ impl State {
                     log: entry.index,
                     node: *node,
                     other: *other,
+                    problem: if has_ids { problem.clone() } else { None },
                     reason: reason.clone(),
                     text: text.clone(),
                     time: *time,
                 };
-                let mut record = serde_json::json!(event);
-                if problem.is_some() && self.feature_level >= crate::feature_level::OPEN_PROBLEMS {
-                    record["problem"] = serde_json::json!(problem);
+                if record.problem.is_some() {
                     self.open_problems.record(observed);
                 }
                 self.archive_record(entry, &record, None);
@@ -110,6 +108,25 @@ mod tests {
             rows,
             sent: Default::default(),
         })
+    }
+
+    #[test]
+    fn an_access_has_its_path_and_token_from_level_20_on() {
+        let (path, token) = (Some("app/a".into()), Some("deploy".into()));
+        let fact = AuditRecord { path, token, ..AuditRecord::default() };
+        let Body::Told(mut told) = batch("a", &[1]) else { unreachable!() };
+        told.rows[0].fact = NodeAuditEvent::Access(fact.clone());
+        for (body, level, has_them) in [
+            (Body::Told(told.clone()), 19, false),
+            (Body::Told(told), 20, true),
+            (Body::Audit(vec![fact]), 20, false),
+        ] {
+            let mut state = State { feature_level: level, ..fixture::single_node_state() };
+            let effects = fixture::apply_next_entry(&mut state, body).1;
+            let record = &fixture::archived_records(effects)[0].canonical;
+            let record: AuditRecord = serde_json::from_slice(record).unwrap();
+            assert_eq!([record.path.is_some(), record.token.is_some()], [has_them; 2]);
+        }
     }
 
     #[test]

@@ -33,7 +33,7 @@ fn compare_with_present_problems(
     // The master does not know the problems that another node sees by itself.
     placed.retain(|event| {
         let is_of_master = event.seen.is("problem")
-            && match event.seen.problem_id() {
+            && match event.seen.problem.as_deref() {
                 Some(id) => !id.starts_with(Problem::LOCAL),
                 None => {
                     matches!(event.seen.reason.as_deref(), Some("rollout" | "database" | "feed"))

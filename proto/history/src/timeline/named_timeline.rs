@@ -25,7 +25,7 @@ const PAIRS: [(&str, &str); 2] =
 /// Each node reports its own drift, while a new master ends the problems of an old one.
 fn event_key(event: &Record) -> (Option<&str>, Option<&str>, Option<u32>) {
     let reason = event.reason.as_deref();
-    (reason, event.problem_id(), event.node.filter(|_| reason == Some("drift")))
+    (reason, event.problem.as_deref(), event.node.filter(|_| reason == Some("drift")))
 }
 
 /// The newest record of each sort, newest first. A thousand good runs thus hide no failure.

@@ -75,7 +75,10 @@ impl Problem {
         (event.is("problem") || event.is("solved"))
             && event.reason.as_deref() == Some(self.key)
             && event.problem_subject() == subject
-            && event.problem_id().is_none_or(|id| id.trim_start_matches(Self::LOCAL) == self.id())
+            && event
+                .problem
+                .as_deref()
+                .is_none_or(|id| id.trim_start_matches(Self::LOCAL) == self.id())
     }
 
     /// The health report that callers get.
