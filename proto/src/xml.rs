@@ -28,7 +28,7 @@ mod text_decoding;
 mod tests;
 
 pub use rpc_parser::{parse_call, parse_response};
-pub use rpc_serializer::{fault_value, write_call, write_error, write_fault, write_response};
+pub use rpc_serializer::{fault_value, write_call, write_error, write_response};
 
 use crate::{ErrorCode, RpcError};
 use serde_json::Value;

@@ -19,14 +19,13 @@ pub fn write_response(value: &Value) -> Vec<u8> {
     out.into_bytes()
 }
 
-/// A `methodResponse` with a fault.
-pub fn write_fault(code: i32, message: &str) -> Vec<u8> {
-    write_fault_document(&json!({"faultCode": code, "faultString": message}))
-}
-
 /// A `methodResponse` with the fault for an `RpcError`. See [`fault_value`].
 pub fn write_error(error: &RpcError) -> Vec<u8> {
-    write_fault_document(&fault_value(error))
+    let mut out = HEAD.to_owned();
+    out.push_str("<methodResponse><fault>");
+    write_value(&fault_value(error), &mut out);
+    out.push_str("</fault></methodResponse>\n");
+    out.into_bytes()
 }
 
 /// The struct of a fault, which also appears in the results of `system.multicall`.
@@ -57,14 +56,6 @@ pub fn write_call(method: &str, params: &[Value]) -> Vec<u8> {
         out.push_str("</param>");
     }
     out.push_str("</params></methodCall>\n");
-    out.into_bytes()
-}
-
-fn write_fault_document(fault: &Value) -> Vec<u8> {
-    let mut out = HEAD.to_owned();
-    out.push_str("<methodResponse><fault>");
-    write_value(fault, &mut out);
-    out.push_str("</fault></methodResponse>\n");
     out.into_bytes()
 }
 

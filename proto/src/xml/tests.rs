@@ -262,7 +262,8 @@ fn a_fault_carries_the_field_and_the_hint() {
     let fault = |code, message: &str| {
         Err(ResponseError::Fault(Fault { code, message: message.to_owned() }))
     };
-    assert_eq!(parse_response(&write_fault(-32603, "a < b")), fault(-32603, "a < b"));
+    let error = RpcError::new(ErrorCode::Internal, "a < b");
+    assert_eq!(parse_response(&write_error(&error)), fault(-32603, "a < b"));
     let error = RpcError::new(ErrorCode::InvalidParameter, "`nme` is unknown").field("nme");
     let expected = "`nme` is unknown (field: nme; hint: did you mean `name`?)";
     let hinted = error.clone().hint("did you mean `name`?");

@@ -18,6 +18,6 @@ mod writer;
 mod writer_thread;
 
 pub use day_directories::JobYamlRetentionLimits;
-pub use render::{render_job_yaml, render_record_yaml, render_unarchived_job};
+pub use render::{render_job_yaml, render_record_yaml};
 pub use writer::{JobFileWriterOptions, JobYamlWriterMetrics};
 pub use writer_thread::JobFileWriterThread;

@@ -33,11 +33,6 @@ pub(super) fn render_parsed_record(
     jobfile::render(record, &addenda, Some(link))
 }
 
-/// Renders a job that is not archived yet, and therefore has no `chain` key.
-pub fn render_unarchived_job(record: &Value) -> String {
-    jobfile::render(record, &[], None)
-}
-
 /// Parses a record's JSON. Only valid JSON is ever archived, and any other input yields an empty
 /// record.
 pub(super) fn parse_record(canonical: &[u8]) -> Value {
