@@ -6,7 +6,7 @@
 //! the salted hashes of secrets, and the encrypted parameters.
 
 use crate::fault_injection::{FaultInjector, InjectableExecutorFault, NoFaults};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_core::apply_effects::ApplyResult;
 use tiebeam_core::config::general_settings;

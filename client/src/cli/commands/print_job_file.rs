@@ -6,7 +6,6 @@ use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::output_settings::OutputSettings;
 use crate::cli::session::CliSession;
 use serde_json::json;
-use tiebeam_proto::ErrorCode;
 
 /// Print a job's file: its whole record as YAML
 ///

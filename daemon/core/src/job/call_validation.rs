@@ -6,7 +6,6 @@
 use super::declaration::{AllowedValues, Declaration, Param, ParamType, Params};
 use crate::config::path::{ConfigPath, UNREADABLE, can_round_trip_json};
 use crate::config::validation::{USER_NAME_PATTERN, is_posix_account_name, is_user_name};
-use crate::feature_level;
 use crate::unconfirmed_changes::CONFIRM_WITHIN_MAX_S;
 use serde_json::{Map, Value, json};
 use tiebeam_proto::error::shown;

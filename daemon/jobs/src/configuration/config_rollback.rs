@@ -13,7 +13,7 @@ use tiebeam_core::config::path::path;
 use tiebeam_core::config::sections::{RollbackRule, SECTIONS};
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::job::path_lock::PathLock;
-use tiebeam_core::{ConfigPath, ConfigTree, State, config, feature_level};
+use tiebeam_core::{ConfigPath, ConfigTree, State, config};
 use tiebeam_proto::record::Change;
 use tiebeam_proto::whole_floats::are_equivalent;
 use tiebeam_proto::{ErrorCode, RpcError};

@@ -18,7 +18,6 @@ use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::kept_secrets::{SealedByPath, hidden_secrets};
 use tiebeam_core::{ConfigPath, config, feature_level, templates};
-use tiebeam_proto::RpcError;
 use tiebeam_proto::record::{Change, is_hidden_secret};
 use tiebeam_proto::whole_floats::are_equivalent;
 

@@ -4,7 +4,6 @@ use crate::JobError;
 use crate::framework::params::{Strings, params};
 use crate::shared::data_volume_access::{VolumeRequester, is_online};
 use tiebeam_core::job::declaration::Params;
-use tiebeam_core::{State, feature_level};
 use tiebeam_databases::access_rules;
 use tiebeam_databases::config::{DatabaseConfig, node_host};
 use tiebeam_databases::node_requests::NodeOperation;

@@ -11,7 +11,6 @@ use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use tiebeam_core::feature_level;
 use tiebeam_core::job::declaration::{Declaration, Redaction};
 use tiebeam_databases::agent_protocol::PostgresInstanceRole;
 use tiebeam_databases::config::{DatabaseConfig, ResolvedDatabase};
@@ -19,7 +18,6 @@ use tiebeam_databases::health::Health;
 use tiebeam_databases::node_requests::{NodeOperation, PasswordChange};
 use tiebeam_databases::server_parameters::LIBRARIES;
 use tiebeam_databases::size_units::format_size;
-use tiebeam_proto::RpcError;
 
 params! { struct Args<'a> {
     db_name: &'a str = DB_NAME;

@@ -9,7 +9,6 @@ use crate::shared::database_handle::DatabaseHandle;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::database_failover::DatabaseFailoverStep;
-use tiebeam_core::feature_level;
 use tiebeam_core::job::declaration::{Declaration, Redaction};
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_databases::config::{
@@ -17,7 +16,6 @@ use tiebeam_databases::config::{
 };
 use tiebeam_databases::health::{Health, RunState};
 use tiebeam_databases::node_requests::{InitOptions, NodeOperation};
-use tiebeam_proto::RpcError;
 
 const ADMIN_PURPOSE: &str = "database admin";
 pub(super) const SUPERUSER_PURPOSE: &str = "database superuser";

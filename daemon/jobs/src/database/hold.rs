@@ -7,7 +7,6 @@ use crate::shared::data_volume_access::{VolumeRequester, is_online};
 use crate::shared::database_handle::DatabaseHandle;
 use serde_json::json;
 use tiebeam_core::database_failover::SECTION;
-use tiebeam_core::feature_level::SITE_SAFETY;
 use tiebeam_databases::config::{PASSWORDS_KEY, Passwords, ResolvedDatabase};
 use tiebeam_databases::health::Health;
 use tiebeam_databases::node_requests::NodeOperation;

@@ -9,7 +9,7 @@ use tiebeam_core::config::path::path;
 use tiebeam_core::config::sections::{DEFINITIONS, device_sections};
 use tiebeam_core::job::declaration::Params;
 use tiebeam_core::job::path_lock::PathLock;
-use tiebeam_core::{ConfigPath, State, feature_level};
+use tiebeam_core::{ConfigPath, State};
 use tiebeam_devices::network_address::is_valid_identifier;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::error::shown;

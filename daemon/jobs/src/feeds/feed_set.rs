@@ -5,10 +5,10 @@ use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
+use tiebeam_core::State;
 use tiebeam_core::config::path::path;
 use tiebeam_core::feed_cursor::SECTION;
 use tiebeam_core::job::declaration::{Declaration, Params, Redaction};
-use tiebeam_core::{State, feature_level};
 use tiebeam_devices::network_address::ValidatedNetworkAddress;
 use tiebeam_proto::RpcError;
 

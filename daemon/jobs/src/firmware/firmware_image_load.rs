@@ -4,16 +4,16 @@
 //! images meanwhile, the job function runs again and compares the memoized result with those
 //! images. Two concurrent loads of one package therefore create only one image.
 
-use super::{dell_catalog_selection, image_and_plan_lookup, image_replicas, shared_job_params};
+use super::{dell_catalog_selection, image_replicas, shared_job_params};
 use crate::devices::probe_requests;
 use crate::framework::params::{Strings, params};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use tiebeam_core::State;
 use tiebeam_core::config::path::path;
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::job::path_lock::PathLock;
-use tiebeam_core::{State, feature_level};
 use tiebeam_devices::config::check_name;
 use tiebeam_devices::firmware::image::{
     FirmwareImageMetadata, FirmwareImagesByName, STRING_FIELDS, images_from_config,

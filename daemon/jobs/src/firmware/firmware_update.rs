@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use tiebeam_core::device_action_state::PermitsCoveringJob;
 use tiebeam_core::job::declaration::{Caller, Declaration, Params};
 use tiebeam_core::job::path_lock::PathLock;
-use tiebeam_core::{State, feature_level, saved_plans};
+use tiebeam_core::{State, saved_plans};
 use tiebeam_devices::config::Device;
 use tiebeam_devices::firmware::image::images_from_config;
 use tiebeam_devices::probe_action_request::DeviceActionRequest;

@@ -19,7 +19,7 @@ use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::membership::MemberChange;
 use tiebeam_core::raft_proposal::{JobFunctionResult, JobOutputSecretRef, PlannedStateWrite};
 use tiebeam_core::unconfirmed_changes::{IRREVERSIBLE_KEY, find_irreversible_effect};
-use tiebeam_core::{ConfigPath, ConfigTree, State, config, feature_level};
+use tiebeam_core::{ConfigPath, ConfigTree, State, config};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::{Change, CommandRecord};
 

@@ -9,7 +9,6 @@ use crate::shared::{
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::sync::Arc;
-use tiebeam_core::feature_level;
 use tiebeam_core::raft_proposal::{JobFunctionResult, PlannedStateWrite};
 use tiebeam_core::saved_plan_targets::JobTargets;
 use tiebeam_core::saved_plans::DryRunPlanFingerprint;

@@ -7,7 +7,6 @@ use crate::shared::node_selector;
 use crate::{CommandRequest, Job, JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use tiebeam_core::feature_level;
 use tiebeam_core::job::declaration::{Declaration, Params, Redaction, batch_count};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::record::CommandRecord;

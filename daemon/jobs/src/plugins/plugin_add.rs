@@ -9,7 +9,6 @@ use serde_json::{Value, json};
 use tiebeam_core::State;
 use tiebeam_core::bucket_files::{self, FileDigestAndSize, PLUGIN_BUCKET};
 use tiebeam_core::config::path::path;
-use tiebeam_core::feature_level::SITE_SAFETY;
 use tiebeam_core::job::call_validation::check_params;
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::job::path_lock::PathLock;

@@ -7,7 +7,6 @@ use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
 use tiebeam_core::config::path::path;
-use tiebeam_core::feature_level::SITE_SAFETY;
 use tiebeam_core::job::call_validation::check_params;
 use tiebeam_core::job::declaration::{Caller, Declaration, Params};
 use tiebeam_core::job::deferred::START_WINDOW_S;

@@ -8,7 +8,7 @@ use tiebeam_core::config::general_settings::Setting;
 use tiebeam_core::job::call_validation::CallOptions;
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::job::deferred::START_WINDOW_S;
-use tiebeam_core::{ConfigPath, ConfigTree, State, feature_level};
+use tiebeam_core::{ConfigPath, ConfigTree, State};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::{ErrorCode, Kind, RpcError};
 

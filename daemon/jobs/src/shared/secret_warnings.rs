@@ -10,7 +10,6 @@ use tiebeam_core::config::diff::diff_trees;
 use tiebeam_core::config::path::path;
 use tiebeam_core::config::path::without_descendants;
 use tiebeam_core::config::schema_index::{PathSchema, affected_schemas, overlapping_schemas};
-use tiebeam_core::feature_level::{KEPT_SECRETS, SECRET_LISTS};
 use tiebeam_core::kept_secrets::hidden_secrets;
 use tiebeam_core::saved_plans::is_redacted_secret;
 use tiebeam_core::{ConfigPath, config};

@@ -8,7 +8,6 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::time::Duration;
 use tiebeam_core::device_action_state::DeviceCommandExecutionFlags;
-use tiebeam_core::feature_level::SITE_SAFETY;
 use tiebeam_core::templates::{Template, find_template};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::CommandRecord;

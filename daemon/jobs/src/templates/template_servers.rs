@@ -7,7 +7,7 @@ use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::ConfigPath;
 use tiebeam_core::config::path::path;
-use tiebeam_core::feature_level::{SERVER_REPORTS, SERVER_RETRY};
+use tiebeam_core::feature_level::SERVER_REPORTS;
 use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::templates::{RELEASE, RETRY};

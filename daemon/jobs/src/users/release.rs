@@ -7,10 +7,10 @@ use crate::shared::template_changes::with_config;
 use crate::{JobError, Run};
 use serde_json::json;
 use std::collections::BTreeSet;
+use tiebeam_core::State;
 use tiebeam_core::config::path::path;
 use tiebeam_core::job::declaration::Params;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
-use tiebeam_core::{State, feature_level};
 use tiebeam_proto::RpcError;
 
 const NAMED_MAX: usize = 100;

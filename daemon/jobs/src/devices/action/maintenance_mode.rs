@@ -10,7 +10,6 @@ use super::{preconditions, slurm_drain};
 use crate::JobError;
 use crate::devices::access_rights::CallerDevicePermits;
 use tiebeam_core::device_action_state::DAY_US;
-use tiebeam_core::feature_level;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::vcenter::VcenterHost;
 use tiebeam_proto::record::JobRecord;
