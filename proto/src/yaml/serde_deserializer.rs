@@ -137,7 +137,10 @@ impl<'de> MapAccess<'de> for YamlNodeMapAccess<'de> {
     }
 
     fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, YamlError> {
-        let node = self.value.take().ok_or_else(|| de::Error::custom("a value without its key"))?;
+        let node = self
+            .value
+            .take()
+            .ok_or_else(|| <YamlError as de::Error>::custom("a value without its key"))?;
         seed.deserialize(node).map_err(|error| error.with_default_position(node.place))
     }
 }
