@@ -198,7 +198,7 @@ impl ManualRunner {
 }
 
 fn read_page(page: &str) -> String {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../daemon/docs").join(page);
+    let file = super::manual_root().join("daemon/docs").join(page);
     fs::read_to_string(file).expect("the page is there")
 }
 

@@ -49,3 +49,11 @@ mod systemd;
 pub(crate) mod terminal;
 mod transcripts;
 mod unix_socket;
+
+use std::path::{Path, PathBuf};
+
+/// The repository whose pages are run. The group `upgrade` names that of the last release.
+fn manual_root() -> PathBuf {
+    let checkout = || Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    std::env::var_os("TIEBEAM_MANUAL").map_or_else(checkout, PathBuf::from)
+}

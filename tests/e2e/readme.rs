@@ -4,6 +4,7 @@
 //! Commands are taken verbatim, except for values that would collide with other tests (the address,
 //! the directory under `/tmp`) and the directory of the built binaries.
 
+use super::manual_root;
 use std::path::Path;
 use std::process::Command;
 use tiebeam_tests::program::{self, ProgramOutput, profile_folder};
@@ -17,8 +18,7 @@ const TUTORIAL: &str = "daemon/docs/tutorial.md";
 fn code_blocks(page: &str) -> Vec<(String, String)> {
     let mut blocks: Vec<(String, String)> = Vec::new();
     let mut open = false;
-    let text =
-        tiebeam_tests::node::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(page));
+    let text = tiebeam_tests::node::read(&manual_root().join(page));
     for line in text.lines() {
         match (line.trim_start().strip_prefix("```"), open) {
             (Some(_), true) => open = false,
@@ -49,8 +49,7 @@ fn run_shell(script: &str) -> ProgramOutput {
     let script = script.replace("target/debug/", &format!("{}/", folder.display()));
     let path = format!("{}:{}", folder.display(), std::env::var("PATH").unwrap_or_default());
     let mut command = Command::new("/bin/bash");
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    command.args(["-euc", &script]).env("PATH", path).current_dir(root);
+    command.args(["-euc", &script]).env("PATH", path).current_dir(manual_root());
     program::run(&mut command, "")
 }
 

@@ -2,7 +2,7 @@
 
 use tiebeam_tests::{Options, TestNode, need, transcript};
 
-fn replay(name: &str, text: &str) {
+fn replay(page: &str) {
     if !need("curl transcripts", &["curl", "--version"]) {
         return;
     }
@@ -17,21 +17,22 @@ fn replay(name: &str, text: &str) {
         ("PASSWORD", node.password.as_str()),
         ("FOLDER", folder.as_str()),
     ];
-    transcript::replay(name, text, &environment);
+    let text = tiebeam_tests::node::read(&super::manual_root().join(page));
+    transcript::replay(page, &text, &environment);
 }
 
 #[test]
 fn json_rpc_transcript_replays() {
-    replay("json_rpc.md", include_str!("transcripts/json_rpc.md"));
+    replay("tests/e2e/transcripts/json_rpc.md");
 }
 
 #[test]
 fn rest_transcript_replays() {
-    replay("rest.md", include_str!("transcripts/rest.md"));
+    replay("tests/e2e/transcripts/rest.md");
 }
 
 /// Client authors rely on the examples in the API manual.
 #[test]
 fn api_manual_examples_replay() {
-    replay("api.md", include_str!("../../daemon/docs/api.md"));
+    replay("daemon/docs/api.md");
 }

@@ -6,12 +6,14 @@ import re
 import signal
 import subprocess
 
-from .cluster import PATIENCE, PORT, own_address, program, wait_for
+from .cluster import PATIENCE, PORT, need, own_address, program, wait_for
 from .databases import shared_folder
+from .neighbour import serving
 from .pages import Terminal
 
 # A busy machine must not cause an election.
 SETTINGS = {"TIEBEAMD_RAFT_ELECTION_TICKS": "60", "TIEBEAM_SMALL_SEGMENTS": "1"}
+ETCD_VALUES = {"port": "8080", "db/host": "db1", "db/password": "correct-horse-battery"}
 
 
 class Demo(Terminal):
@@ -24,6 +26,24 @@ class Demo(Terminal):
         start = {"PATH": "/usr/bin:/bin", "HOME": str(folder), "TERM": "dumb", "TZ": "UTC"}
         printed = subprocess.check_output(["sh", "-c", f"{exports}\nenv"], env=start, text=True)
         super().__init__(folder, dict(line.split("=", 1) for line in printed.splitlines()))
+
+    def name_first_node(self):
+        """Sets `PID`, as the tutorial asks its reader to."""
+        self.environment["PID"] = re.search(r"node 11: .*pid (\d+)", self.banner)[1]
+
+    @contextlib.contextmanager
+    def beside_etcd(self):
+        """Debian's etcd, with the values that the page "Move a service here" exports."""
+        host = own_address()
+        url = f"http://{host}:2379"
+        argv = [need("etcd"), "--data-dir=etcd", f"--listen-peer-urls=http://{host}:2380"]
+        argv += [f"--listen-client-urls={url}", f"--advertise-client-urls={url}"]
+        with serving(argv, self.folder / "etcd.log", (host, 2379)):
+            self.environment["ETCDCTL_ENDPOINTS"] = url
+            wait_for("etcd leads", lambda: self.run("etcdctl endpoint health")[0] == 0)
+            for key, value in ETCD_VALUES.items():
+                assert self.run(f"etcdctl put /shop/{key} {value}")[0] == 0
+            yield
 
 
 @contextlib.contextmanager

@@ -26,6 +26,8 @@ JOB_ID = re.compile(r"(?<![\d.])1[1-3]\.\d+(?!\d|\.\d| s\b)")
 # These commands only read, and may show a busy machine's delays for a moment.
 REPEATABLE = ("curl", "tiebeam status", "tiebeam devices", "tiebeam history", "tiebeam what-")
 REPEATABLE += ("cat $TIEBEAM_ETC",)
+# The numbers that these commands print are the same in each run.
+PRINTING_VALUES = re.compile(r"\btiebeam config (get|env) ")
 
 
 @dataclass
@@ -35,9 +37,9 @@ class Step:
     status: int
 
 
-def steps(page):
+def steps(page, root=CHECKOUT):
     found = []
-    for status, block in BLOCK.findall((CHECKOUT / f"daemon/docs/{page}.md").read_text()):
+    for status, block in BLOCK.findall((root / f"daemon/docs/{page}.md").read_text()):
         for piece in re.split(r"^\$ ", block, flags=re.M)[1:]:
             command, _, output = piece.partition("\n")
             found.append(Step(command, output, int(status or 0)))
@@ -48,6 +50,12 @@ def shape(output):
     """An output without what differs from run to run: numbers, hashes, and line breaks."""
     output = re.sub(r"sha256:\w+|\{\".*…|^pending: .*| \(masters: [^)]*\)", "", output, flags=re.M)
     return " ".join(re.sub(r"\d+", "0", output).split())
+
+
+def is_as_shown(step, output):
+    if PRINTING_VALUES.search(step.command):
+        return output.split() == step.output.split()
+    return shape(output) == shape(step.output)
 
 
 class Terminal:
@@ -73,20 +81,31 @@ class Terminal:
 
     def follow(self, page_steps):
         """Runs the steps, which must print what the page shows."""
+        for _, difference in self.compare(page_steps):
+            assert not difference, difference
+
+    def compare(self, page_steps):
+        """Runs the steps. Yields each with a description of how it differs, or with None."""
         assert page_steps
         real_ids = {}
         for step in page_steps:
-            command = JOB_ID.sub(lambda id: real_ids[id[0]], step.command)
-            status, output = self._run_step(command, step.output)
-            assert status == step.status, f"{command}\n{output}"
-            assert shape(output) == shape(step.output), f"{command}\n{output}"
-            real_ids.update(zip(JOB_ID.findall(step.output), JOB_ID.findall(output), strict=True))
+            # An id is unknown if the step that shows it has failed.
+            command = JOB_ID.sub(lambda id: real_ids.get(id[0], "UNKNOWN"), step.command)
+            status, output = self._run_step(command, step)
+            shown_ids, printed_ids = JOB_ID.findall(step.output), JOB_ID.findall(output)
+            real_ids.update(zip(shown_ids, printed_ids, strict=False))
+            is_same = (status, len(printed_ids)) == (step.status, len(shown_ids))
+            if is_same and is_as_shown(step, output):
+                yield step, None
+            else:
+                shown = f"The page has status {step.status}, and:\n{step.output}"
+                yield step, f"$ {command}\n{output}It ended with {status}. {shown}"
 
-    def _run_step(self, command, expected):
+    def _run_step(self, command, step):
         deadline = time.monotonic() + DEADLINE_S
         while True:
             status, output = self.run(command)
             is_final = not command.startswith(REPEATABLE) or time.monotonic() > deadline
-            if is_final or shape(output) == shape(expected):
+            if is_final or is_as_shown(step, output):
                 return status, output
             time.sleep(0.5)

@@ -28,7 +28,7 @@ LONG = ["command-line", "acts"]
 def test_a_page_shows_what_the_demo_prints(tmp_path, page):
     with open_demo(tmp_path) as demo:
         assert "there is no database" not in demo.banner, demo.banner
-        demo.environment["PID"] = re.search(r"node 11: .*pid (\d+)", demo.banner)[1]
+        demo.name_first_node()
         demo.follow(steps(page))
 
 
