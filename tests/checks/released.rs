@@ -31,6 +31,14 @@ const PINNED: &str = "
         ae841162987732a56ece596afc8c0f8ca4590551ca6b445f8adc6153b713170f
     fixtures/9cf14916/tokens.json
         570621c21dec25a70baf88fe9cc20cf656b151fc4bc11aa190dccd44571760c4
+    fixtures/c3dd9765/answers.json
+        209efc51d13428112a1010c8751bf896c0280d3f8cc15c88c9b91205d5fbbba8
+    fixtures/c3dd9765/facts.json
+        75ba10f25a1e56c1e181fbefaac3f2ddc1e20329f0befdd682edeadc519b72f9
+    fixtures/c3dd9765/n11.tar.zst
+        887ebe1a899bfc7a5b74a418992dc1871fbc2884dabbebf26052e796242fc55a
+    fixtures/c3dd9765/states.json
+        b07f5099ba2b4dc73dd35562cf9541a0520c67767b0103e0139ccfd2e289e6e8
     fixtures/c5c898c/answers.json
         7390a215623ebfe9d8c7afccdcf08f2d132a92c9b8cac9b5996d747be580e9c4
     fixtures/c5c898c/bmc.json
@@ -97,6 +105,22 @@ const PINNED: &str = "
         dfe83e83a5b2b865115ccabe5fe98dce03da29d8ee9293478e550d8c54f37fce
     released/9cf14916/settings.txt
         81bba2cc89b3b7df7c4dbffdf1aaeb07f815dd4f6174f09eb7c0ccf631d4a34a
+    released/c3dd9765/commands.txt
+        a1da90736536e23f9cbf7ede08308a16d0179363a1a07a04e71afc0b3c4a952f
+    released/c3dd9765/jobs.txt
+        207d4ae996689f9380647094e3bdec95949dff0bbf25f521b99744888d360b7d
+    released/c3dd9765/methods.txt
+        a040fb52605afb301c471a4f3cdd683d3211cefe44bcc29c0bb4e2e907ca9ed0
+    released/c3dd9765/metrics.txt
+        65d059834070ef31c61653697b4993f318c2d43f830b483aa9e63f68dc0fe4e3
+    released/c3dd9765/outputs.txt
+        0e1374afc7737b5b3a1c57a0e28148ae595e8a7c9a5fec88d72539419a40fb01
+    released/c3dd9765/python.txt
+        42f7822d7ff8dba967ee8499e9a0094d595a65b17b1c88c9e331e00b1dad9673
+    released/c3dd9765/routes.txt
+        a1018087a16d95e80cf50263b567163d1572c32d50de54fcf7fb66baad8dab43
+    released/c3dd9765/settings.txt
+        4ac392f55953599411c9662385da2c676421850075edba041a6c2f01a2f0de13
     released/dd872d7/commands.txt
         8e88e8154788bb058eecd90b4b25b948482ad198c828af191fa86d0fdea69287
     released/dd872d7/jobs.txt

@@ -41,6 +41,7 @@ fn job_desc_names_the_release_that_brought_a_job() {
         ("0.1.3", 11, "template_wait"),
         ("0.1.4", 1, "approval_grant"),
         ("0.1.5", 8, "config_change"),
+        ("0.1.6", 5, "config_move"),
     ] {
         let names = &jobs[release];
         assert!(names.len() == count && names.contains(&example), "{release}: {names:?}");

@@ -3,6 +3,7 @@
 //! Each test runs again under libfaketime, so that nodes and clients all see the later date.
 
 use crate::e2e::released_6808c253::crash_time;
+use crate::e2e::released_c3dd9765::recording_time;
 use crate::e2e::released_data::recorded_node;
 use crate::e2e::released_f9a292d6::request_expiry;
 use tiebeam_tests::net::TestNetwork;
@@ -13,6 +14,7 @@ use tiebeamd::local::wall_clock::wall_now;
 const GROUP: &str = "aged fixtures";
 /// A node's certificate is valid for one year.
 const LATER: &str = "+2y";
+const C3DD9765: &str = "e2e::released_c3dd9765::a_data_directory";
 
 fn run_at(offset: &str, argv: &[&str]) -> ProgramOutput {
     let mut faketime = command("faketime", &["-m", "--exclude-monotonic", "-f", offset]);
@@ -48,8 +50,15 @@ fn v1_works_with_expired_certificates() {
 }
 
 #[test]
-fn release_f9a292d6_works_with_an_expired_certificate() {
-    assert_passes_later(&["f9a292d6/n11"], "e2e::released_f9a292d6::");
+fn release_c3dd9765_works_with_an_expired_certificate() {
+    assert_passes_later(&["c3dd9765/n11"], C3DD9765);
+}
+
+/// Its kept secret and its override last only that day.
+#[test]
+fn release_c3dd9765_works_on_the_day_of_its_recording() {
+    let seconds = (recording_time().0 - wall_now().0) / 1_000_000 + 3600;
+    assert_passes_at(&format!("{seconds:+}"), &[], C3DD9765);
 }
 
 /// Its request can be approved only in that week.
@@ -73,6 +82,11 @@ fn all_fixtures_replay_with_expired_certificates() {
 
 mod long {
     use super::*;
+
+    #[test]
+    fn release_f9a292d6_works_with_an_expired_certificate() {
+        assert_passes_later(&["f9a292d6/n11"], "e2e::released_f9a292d6::");
+    }
 
     #[test]
     fn release_6808c253_works_with_an_expired_certificate() {

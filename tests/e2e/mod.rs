@@ -32,6 +32,7 @@ mod readme;
 mod reads;
 mod released_6808c253;
 mod released_9cf14916;
+mod released_c3dd9765;
 mod released_c5c898c;
 pub(crate) mod released_data;
 mod released_dd872d7;

@@ -80,7 +80,7 @@ fn every_recorded_folder_replays_to_the_same_states() {
             folders += 1;
         }
     }
-    assert!(folders >= 7);
+    assert!(folders >= 8);
 }
 
 #[track_caller]

@@ -82,6 +82,7 @@ def test_a_move(examples, cluster):
 @holds("cluster_freeze_list")
 def test_a_freeze(examples):
     examples.reason = "winter sale"
+    examples.override("cluster_freeze_add", jobs=["command_run"])
     change_each(examples, "cluster_freeze_add cluster_freeze_override")
     examples.read("cluster_freeze_list")
     examples.change("cluster_freeze_remove")
