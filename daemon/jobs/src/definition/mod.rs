@@ -52,7 +52,7 @@ pub(crate) static EXPORT: Job = Job {
             profiles, advice, devices, templates, feeds, schedules and permits, without defaults \
             and operating state. Each secret is `{$secret: PATH}`.",
         params: ExportArgs::PARAMS,
-        state_check: |state, _, params| match ExportArgs::read(params).name {
+        precheck: |params| match ExportArgs::read(params).name {
             None => Ok(()),
             name => document::check_name(name).map(drop),
         },

@@ -5,7 +5,6 @@ use super::shared_job_params;
 use crate::{JobError, Run};
 use serde::Deserialize;
 use std::collections::BTreeSet;
-use tiebeam_core::State;
 use tiebeam_core::job::declaration::{Param, ParamType, Params};
 use tiebeam_devices::config::Device;
 use tiebeam_devices::inventory::xname;
@@ -80,7 +79,7 @@ impl Filter {
 }
 
 /// Refuses a filter with a name that no device has, because that is probably a typo.
-pub fn check(state: &State, registry: &DeviceRegistry, params: &Params) -> Result<(), RpcError> {
+pub fn check(registry: &DeviceRegistry, params: &Params) -> Result<(), RpcError> {
     if shared_job_params::SharedArgs::read(params).filter.is_none() {
         return Ok(());
     }

@@ -47,7 +47,7 @@ pub(crate) static JOB: Job = Job {
         precheck: |params| check_name("name", Args::read(params).name),
         state_check: |state, caller, params| {
             shared_params::check_device_selectors(state, caller, params)?;
-            device_filter::check(state, &DeviceRegistry::from_config(&state.config), params)
+            device_filter::check(&DeviceRegistry::from_config(&state.config), params)
         },
         targets: crate::devices::shared_params::resolve_targets_default_all,
         ..shared_job_params::ACT

@@ -121,7 +121,7 @@ fn check_params_against_state(
         .map(|_| image_and_plan_lookup::find_snapshot(state, params, Args::snapshot))
         .transpose()?;
     args.tell.map(|program| registry.program_step("tell", program)).transpose()?;
-    device_filter::check(state, &registry, params)?;
+    device_filter::check(&registry, params)?;
     preconditions::parse_required_checks(&registry, params).map(drop)
 }
 
