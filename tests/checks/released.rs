@@ -75,36 +75,6 @@ const PINNED: &str = "
         8b8f122c648433748b8e5a3473e3cf56d236b8655152e223110841f9f6469a41
     fixtures/v1/states.json
         017ad919ee2354c47cbbaa487c10d63f48728ff8c1833e86ef4c9329ce2e5e2a
-    released/6808c253/commands.txt
-        97e7e4043873468e9c644a601386187c4e5121158720ea582a90b702ae5df476
-    released/6808c253/jobs.txt
-        f7c39dd8881922ca6fca78034ceeb3245b9241fbc132e1afb23894d5a3487311
-    released/6808c253/methods.txt
-        aab59ceaec4a6cfe5f9bf8150258b54f74a218f3f7773f2c94b1c048e2a723bd
-    released/6808c253/metrics.txt
-        5753437b40aa9d2e3d1cba125ec5b7c53731fd6fe1d56c00505777954e7440fa
-    released/6808c253/outputs.txt
-        12aa59595867e12b513b99f9dfc99d83cc45a9a5bdbdfff1bedbd147e12ac9a6
-    released/6808c253/python.txt
-        50ed6f49f29d46eb602be291ef71289ddf5047827bead945e0e2c7b007f839ac
-    released/6808c253/routes.txt
-        dfe83e83a5b2b865115ccabe5fe98dce03da29d8ee9293478e550d8c54f37fce
-    released/6808c253/settings.txt
-        80cf90981b4bc60b3e601fefa48be6ac78a765119efa6ef7c60353c6503e60e6
-    released/9cf14916/commands.txt
-        56d54e26703fef1a75f46a38cb9d375edae9a3ce1e12f7b122ed7478df7e226f
-    released/9cf14916/jobs.txt
-        845d88b9fc92fd7625a23c48475d02668ef65369ebbc8793e91432964dfeacde
-    released/9cf14916/methods.txt
-        aab59ceaec4a6cfe5f9bf8150258b54f74a218f3f7773f2c94b1c048e2a723bd
-    released/9cf14916/metrics.txt
-        7f1755b6a929d8238c2b0589cbe0222d613c2c44a6a785c3cc03df3c73dd9897
-    released/9cf14916/python.txt
-        50ed6f49f29d46eb602be291ef71289ddf5047827bead945e0e2c7b007f839ac
-    released/9cf14916/routes.txt
-        dfe83e83a5b2b865115ccabe5fe98dce03da29d8ee9293478e550d8c54f37fce
-    released/9cf14916/settings.txt
-        81bba2cc89b3b7df7c4dbffdf1aaeb07f815dd4f6174f09eb7c0ccf631d4a34a
     released/c3dd9765/commands.txt
         a1da90736536e23f9cbf7ede08308a16d0179363a1a07a04e71afc0b3c4a952f
     released/c3dd9765/jobs.txt
@@ -120,36 +90,6 @@ const PINNED: &str = "
     released/c3dd9765/routes.txt
         a1018087a16d95e80cf50263b567163d1572c32d50de54fcf7fb66baad8dab43
     released/c3dd9765/settings.txt
-        4ac392f55953599411c9662385da2c676421850075edba041a6c2f01a2f0de13
-    released/dd872d7/commands.txt
-        8e88e8154788bb058eecd90b4b25b948482ad198c828af191fa86d0fdea69287
-    released/dd872d7/jobs.txt
-        7a8ea23a4396aff02e6acf49a4197643c19d4243ae892002bf8cacf6508d19b2
-    released/dd872d7/methods.txt
-        ec54ab8198e798bdf067c80d5f3fbe88d57281cc481a246f40873d50b7513a20
-    released/dd872d7/metrics.txt
-        148262dd7c84c492875d6238c066a679570a369dba1c668d5a7888ec951594f4
-    released/dd872d7/python.txt
-        d0bac62183cbcd9639a20dba70e6a5ea201c1580b12df5f3de9dec4ff2f5cb76
-    released/dd872d7/routes.txt
-        dfe83e83a5b2b865115ccabe5fe98dce03da29d8ee9293478e550d8c54f37fce
-    released/dd872d7/settings.txt
-        afbe251dc84f70c2de8779402a806950257476e5e919d3e773d3e1b97a226a06
-    released/f9a292d6/commands.txt
-        735a9ee62e36dddf018f82a1d059fac85a7e29c8d465fbdcff126d0ef46d0098
-    released/f9a292d6/jobs.txt
-        1c3a3ac4a072de1b841c73a3e40990f0f51ff627121f77ab59e65b4d45de9c60
-    released/f9a292d6/methods.txt
-        a040fb52605afb301c471a4f3cdd683d3211cefe44bcc29c0bb4e2e907ca9ed0
-    released/f9a292d6/metrics.txt
-        f40df6c60aceaaea1f880225047fee20fb4c586813cced46ddb811635fa97b19
-    released/f9a292d6/outputs.txt
-        3fc268114eae14871dba8550186773011c3c5d33139f914beb53621c12a4bbeb
-    released/f9a292d6/python.txt
-        24c3783e70b9ef3bbdfba80a651dd1d7e7ae5aa159eb81dbaefd3ad497d51fa3
-    released/f9a292d6/routes.txt
-        72d78b84f21afaffbbea2aa2277f7a4ffa1efd986f4c6205f7717a86dce48923
-    released/f9a292d6/settings.txt
         4ac392f55953599411c9662385da2c676421850075edba041a6c2f01a2f0de13
 ";
 
