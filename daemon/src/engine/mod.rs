@@ -21,6 +21,7 @@ pub(crate) mod gauges;
 pub mod history_scan_permits;
 pub mod ldap_lookup;
 pub mod login_validity;
+pub mod old_members;
 pub mod one_time_browser_codes;
 pub mod paged_history_search;
 pub mod path_watchers;

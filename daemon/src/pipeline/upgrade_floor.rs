@@ -4,7 +4,8 @@
 //! most jobs wait for [`FLOOR`]. Only reads and the jobs listed here check for lower levels.
 
 use crate::engine::Engine;
-use tiebeam_core::feature_level::{CHANGE_CONTROL, FLOOR, QUEUES, first_release};
+use crate::engine::old_members::{obstacle, old_members};
+use tiebeam_core::feature_level::{CHANGE_CONTROL, FLOOR, QUEUES};
 use tiebeam_core::job::call_validation::CallOptions;
 use tiebeam_core::{Job, State};
 use tiebeam_executor::job_call_admission::AdmittedJobCall;
@@ -55,25 +56,6 @@ fn level_of_options(options: &CallOptions) -> u32 {
     } else {
         0
     }
-}
-
-/// The other members that are not known to support the floor.
-fn old_members(engine: &Engine, state: &State) -> Vec<u32> {
-    let old = state.members.iter().filter(|(_, it)| state.member_feature_level(it.raft_id) < FLOOR);
-    old.map(|(node, _)| *node).filter(|node| *node != engine.identity.node_id).collect()
-}
-
-/// Says which members hold the level below the floor, and what to do about them.
-pub fn obstacle(engine: &Engine, state: &State) -> Option<String> {
-    let old = old_members(engine, state);
-    let names = Vec::from_iter(old.iter().map(|node| state.node_name(*node))).join(", ");
-    (state.feature_level < FLOOR && !old.is_empty()).then(|| {
-        format!(
-            "changes wait until every node has {} or later. Upgrade {names}, and then remove any \
-             that will not return with `tiebeam node remove`",
-            first_release(FLOOR)
-        )
-    })
 }
 
 /// A dead node must not block the cluster for ever. But a removal changes the cluster key, which

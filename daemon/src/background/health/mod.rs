@@ -151,7 +151,7 @@ pub fn cluster_problems(engine: &Engine) -> Vec<Problem> {
         late.for_each(|(node, _)| {
             add(Problem::new("late", late_problem(*node)).about(&kinds::NODE, node))
         });
-        if let Some(text) = crate::pipeline::upgrade_floor::obstacle(engine, &state) {
+        if let Some(text) = crate::engine::old_members::obstacle(engine, &state) {
             add(Problem::new("upgrade", text));
         }
     }
