@@ -285,14 +285,15 @@ fn a_closed_output_pipe_does_not_change_the_exit_status() {
 #[test]
 fn an_import_with_an_empty_config_log_does_not_conflict() {
     let cluster = cluster("import", |request| {
-        // Only a daemon without `values` is asked for its log.
-        if request.method() == "values" {
-            return Reply::Error(json!({"code": -32601, "message": "unknown method"}));
-        }
         let diff = json!([{"op": "replace", "path": "app/web/port", "old": 80, "value": 81}]);
         let mut planned = result(0, "OK", Value::Null);
         planned["result_plan"] = json!({"diff": diff});
         Reply::Result(match request.params()[0].as_str() {
+            // Only a caller who may not read the value asks for its log.
+            Some("right_check") => {
+                let is_log = request.params()[1]["params"]["job"] == "config_log";
+                result(0, "OK", json!({"allowed": is_log}))
+            }
             Some("config_log") => result(0, "OK", json!([])),
             _ if request.params()[1]["dry_run"] == true => planned,
             _ => result(0, "OK", diff),

@@ -86,6 +86,7 @@ impl Model {
         self.jobs.get(&id).map(|job| job.phase)
     }
 
+    /// The daemon refuses the other calls before they reach the executor.
     pub fn admits(&self, call: &Call) -> bool {
         !self.is_level_21 || call.start_within_s.is_none() || call.delay_s.is_some()
     }

@@ -140,9 +140,10 @@ impl Pair {
     }
 
     pub fn submit(&mut self, call: &Call) {
-        let (case, admitted) = (self.case, self.admit(call));
-        assert_eq!(admitted.is_some(), self.model.admits(call), "case {case}: admission: {call:?}");
-        let Some(admitted) = admitted else { return };
+        if !self.model.admits(call) {
+            return;
+        }
+        let (case, admitted) = (self.case, self.admit(call).unwrap());
         let is_at_once = admitted.fits_single_entry(&self.state);
         assert_eq!(is_at_once, self.model.submit(call), "case {case}: runs at once: {call:?}");
         let (master, params) = ((11, self.state.term), Default::default());

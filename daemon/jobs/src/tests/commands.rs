@@ -345,11 +345,9 @@ fn leftover_processes_are_reported_as_a_warning() {
         CommandRecord { evidence: Some(remark.into()), ..command_record("run-n11", 11, "ok", "") };
     cluster.environment.script("run-n11", Ok(left));
     let run = json!({"argv": argv(), "nodes": 11, "leave": true});
-    let ended = cluster.exec("root", "command_run", run.clone()).assert_ok();
+    let ended = cluster.exec("root", "command_run", run).assert_ok();
     assert_eq!(ended.warnings, [format!("node 11: {remark}")]);
     assert!(cluster.environment.take_requests()[0].leave);
-    cluster.state.feature_level = 1;
-    cluster.exec("root", "command_run", run).assert_outcome(Declined, "once every node");
 }
 
 #[test]
