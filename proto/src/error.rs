@@ -128,6 +128,9 @@ pub struct RpcError {
     pub retryable: bool,
     /// The call's idempotency key, where it had one.
     pub request_id: Option<String>,
+    /// The paths of the values that look like secrets, if the call is refused for those.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    pub paths: Box<[String]>,
 }
 
 impl RpcError {
@@ -140,6 +143,7 @@ impl RpcError {
             hint: None,
             retryable: code.retryable(),
             request_id: None,
+            paths: Box::default(),
         }
     }
 
@@ -225,6 +229,9 @@ impl RpcError {
                 data[key] = json!(text);
             }
         }
+        if !self.paths.is_empty() {
+            data["paths"] = json!(self.paths);
+        }
         data
     }
 
@@ -243,6 +250,7 @@ impl RpcError {
             hint: text("hint"),
             retryable: error["data"]["retryable"].as_bool().unwrap_or(false),
             request_id: text("request_id"),
+            paths: Deserialize::deserialize(&error["data"]["paths"]).unwrap_or_default(),
         })
     }
 }

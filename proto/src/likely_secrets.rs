@@ -1,5 +1,5 @@
-//! Guesses from its key or its form that a value is a secret. The daemon and the command line warn
-//! of the same values.
+//! Guesses from its key or its form that a value is a secret. Such a value is not stored until
+//! its caller has said whether it is one, so a false alarm costs one answer.
 
 use crate::record::is_hidden_secret;
 use serde_json::Value;
@@ -36,6 +36,14 @@ const STAGES: [&str; 12] = [
     "test",
     "uat",
 ];
+
+/// Words at the end of a key that point to a secret or describe it, as in `secret_name`.
+const POINTERS: [&str; 9] =
+    ["dir", "file", "header", "length", "name", "path", "ref", "ttl", "type"];
+/// A `.env` file has these as texts.
+const WORDS: [&str; 9] = ["true", "false", "yes", "no", "on", "off", "null", "none", "~"];
+const LONG_NUMBER_DIGITS: usize = 12;
+const RANDOM_BYTES_MIN: usize = 20;
 
 /// The key in lower case, with `_` before each word and after the last.
 fn words(key: &str) -> String {
@@ -86,23 +94,6 @@ pub fn has_private_key(text: &str) -> bool {
     text.contains("-----BEGIN ") && text.contains("PRIVATE KEY-----")
 }
 
-/// Whether the value at this key is a likely secret in clear, or has one.
-pub fn looks_secret(key: &str, value: &Value) -> bool {
-    match value {
-        Value::String(text) if is_literal(text) => {
-            is_name_of_secret(key)
-                || has_private_key(text)
-                || is_url_with_password(text)
-                || has_password_option(text)
-        }
-        Value::Array(items) => items.iter().any(|item| looks_secret(key, item)),
-        Value::Object(members) if !is_hidden_secret(value) => {
-            members.iter().any(|(key, member)| looks_secret(key, member))
-        }
-        _ => false,
-    }
-}
-
 /// The key without a final number or stage, as in `db.password.0` or `API_TOKEN_PROD`.
 fn stem(key: &str) -> String {
     let words = words(key);
@@ -116,18 +107,53 @@ fn stem(key: &str) -> String {
     }
 }
 
-/// A number is mostly a limit or a time, so it counts only as a password.
-fn is_secret_setting(key: &str, text: &str) -> bool {
-    let (key, text) = (stem(key), text.trim());
-    if text.parse::<f64>().is_ok() {
-        return key.ends_with("password") || key.ends_with("passwd");
+/// What a key says about its value.
+#[derive(Clone, Copy, PartialEq)]
+enum Name {
+    Ordinary,
+    /// It ends with `key`, as those of caches and of sorting do too.
+    Key,
+    Secret,
+    Password,
+}
+
+impl Name {
+    fn of(key: &str) -> Name {
+        let stem = stem(key);
+        let last = stem.rsplit('_').next().unwrap_or_default();
+        if stem.ends_with("password") || stem.ends_with("passwd") {
+            Name::Password
+        } else if POINTERS.contains(&last) || stem.contains("_public_") {
+            Name::Ordinary
+        } else if is_name_of_secret(&stem) {
+            Name::Secret
+        } else if last == "key" && !stem.ends_with("_site_key") {
+            Name::Key
+        } else {
+            Name::Ordinary
+        }
     }
-    let is_word = ["true", "false", "yes", "no", "on", "off", "null", "none", "~"]
-        .iter()
-        .any(|word| text.eq_ignore_ascii_case(word));
-    // These begin a reference, a placeholder, a file's path, or a block of YAML.
-    let is_elsewhere = text.starts_with(['$', '{', '[', '<', '/', '|', '>', '#']);
-    !text.is_empty() && !is_word && !is_elsewhere && is_name_of_secret(&key)
+
+    fn fits(self, text: &str) -> bool {
+        let text = text.trim();
+        let is_word = || WORDS.iter().any(|word| text.eq_ignore_ascii_case(word));
+        match self {
+            Name::Ordinary => false,
+            Name::Key => looks_random(text),
+            // A short number is mostly a limit or a time.
+            Name::Secret if text.len() < LONG_NUMBER_DIGITS && text.parse::<f64>().is_ok() => false,
+            Name::Secret | Name::Password => is_literal(text) && !is_word(),
+        }
+    }
+}
+
+fn looks_random(text: &str) -> bool {
+    text.len() >= RANDOM_BYTES_MIN
+        && text.bytes().all(|it| it.is_ascii_alphanumeric() || b"_-+/=:".contains(&it))
+        && !text.starts_with('/')
+        && text.split(['_', '-', '/', ':']).any(|part| {
+            part.len() >= RANDOM_BYTES_MIN / 2 && part.bytes().any(|it| it.is_ascii_digit())
+        })
 }
 
 /// Whether a text, such as a whole file, has a secret as `NAME: VALUE` or `NAME=VALUE`.
@@ -144,7 +170,9 @@ fn has_secret_setting(text: &str) -> bool {
         let name = name.trim().trim_matches(is_quote);
         let is_name = name.chars().all(|it| it.is_alphanumeric() || "._-[]".contains(it));
         let value = value.trim().trim_end_matches('}').trim_matches(is_quote);
-        is_setting && is_name && is_secret_setting(name, value)
+        // These begin a reference, a placeholder, a file's path, or a block of YAML.
+        let is_elsewhere = value.starts_with(['$', '{', '[', '<', '/', '|', '>', '#']);
+        is_setting && is_name && !is_elsewhere && Name::of(name).fits(value)
     };
     text.lines().filter(|line| !line.trim_start().starts_with('#')).any(|line| {
         let mut fields = line.split([',', ';', '&', '?']);
@@ -155,17 +183,23 @@ fn has_secret_setting(text: &str) -> bool {
     })
 }
 
-/// A wider guess than [`looks_secret`], which errs more often. It also looks into a value that is a
-/// whole file, and ignores a number or stage at the end of a key.
-pub fn may_be_secret(key: &str, value: &Value) -> bool {
+/// Whether the value at this key is a likely secret in clear, or has one.
+pub fn looks_secret(key: &str, value: &Value) -> bool {
+    has_secret(Name::of(key), value)
+}
+
+fn has_secret(name: Name, value: &Value) -> bool {
     match value {
         Value::String(text) => {
-            looks_secret(key, value) || is_secret_setting(key, text) || has_secret_setting(text)
+            name.fits(text)
+                || has_private_key(text)
+                || has_password_option(text)
+                || text.contains([':', '=']) && has_secret_setting(text)
         }
-        Value::Number(number) => is_secret_setting(key, &number.to_string()),
-        Value::Array(items) => items.iter().any(|item| may_be_secret(key, item)),
+        Value::Number(number) => name != Name::Ordinary && name.fits(&number.to_string()),
+        Value::Array(items) => items.iter().any(|item| has_secret(name, item)),
         Value::Object(members) if !is_hidden_secret(value) => {
-            members.iter().any(|(key, member)| may_be_secret(key, member))
+            members.iter().any(|(key, member)| looks_secret(key, member))
         }
         _ => false,
     }
@@ -190,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn the_wider_guess_looks_into_texts_and_past_suffixes() {
+    fn the_guess_looks_into_texts_and_past_suffixes() {
         for (key, value, expected) in [
             ("data", json!("db:\n  user: shop\n  password: first\n"), true),
             ("data", json!("smtp.host=mx\nsmtp.password = second"), true),
@@ -211,8 +245,7 @@ mod tests {
             ("password_min_length", json!(8), false),
             ("stage", json!("prod"), false),
         ] {
-            assert_eq!(may_be_secret(key, &value), expected, "{key}: {value}");
-            assert!(!looks_secret(key, &value), "the released guess ends a dry run: {key}");
+            assert_eq!(looks_secret(key, &value), expected, "{key}: {value}");
         }
     }
 
@@ -245,6 +278,14 @@ mod tests {
             ("secretary", json!("x"), false),
             ("cache_bypass", json!("x"), false),
             ("key", json!("x"), false),
+            ("MAPS_KEY", json!("7d1f0c9ab34e56f8a90b12cd"), true),
+            ("cache_key", json!("orders-by-customer-2027"), false),
+            ("publicKey", json!("7d1f0c9ab34e56f8a90b12cd"), false),
+            ("secretName", json!("shop-tls"), false),
+            ("REDIS_PASSWORD", json!("null"), false),
+            ("TOKEN", json!("3600"), false),
+            ("secretKey", json!("4070200000000009"), true),
+            ("password", json!("$tr0ng"), true),
         ] {
             assert_eq!(looks_secret(key, &value), expected, "{key}: {value}");
         }

@@ -192,7 +192,21 @@ fn assert_schedules_keep_their_times_and_values(node: &TestNode) {
         let left_us = time(&schedules[0]["next"]).0 - wall_now().0;
         (0..=DAY_US).contains(&left_us)
     });
+    let resumed = wall_now();
     node.output("schedule_resume", json!({"name": "mail"}));
+    let last = eventually("`mail` has run", || {
+        let last = node.output("schedule_list", json!({}))[1]["last"].take();
+        Some(last).filter(|it| it["outcome"].is_string() && time(&it["due"]) > resumed)
+    });
+    let record = node.final_record(&last["job"]).to_string();
+    assert!(
+        record.contains("looks like a secret") && record.contains("app/mail/password"),
+        "{record}"
+    );
+    assert!(!record.contains("set-by-a-schedule"), "{record}");
+
+    let mark = json!({"path": "app/mail", "secrets": ["app/mail/password"]});
+    node.output("config_schema_set", mark);
     eventually("`mail` sets its value", || {
         let result = node.exec("config_get", json!({"path": "app/mail/password", "reveal": true}));
         result["result_output"] == "set-by-a-schedule"

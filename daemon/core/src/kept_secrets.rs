@@ -1,21 +1,23 @@
-//! The secrets below `app` that recent revisions have replaced or deleted, for `config_undo`.
+//! The secrets below `app` that recent revisions have replaced or deleted, for undos and rollbacks.
 //!
-//! The history has only a hash of each secret. So State keeps their ciphertexts for a short time,
+//! The history has only a hash of each secret. So State keeps their ciphertexts for some weeks,
 //! outside the configuration, where no read reaches them.
 
 use crate::access::credential_expiry::Now;
 use crate::config::path::ConfigPath;
-use crate::config::tree::{ConfigTree, sealed_secret_digest};
+use crate::config::tree::{ConfigTree, TreeNode, sealed_secret_digest};
 use crate::replicated_state::State;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tiebeam_proto::record::{Change, is_hidden_secret};
 use tiebeam_proto::time::Time;
 
-const KEPT_US: u64 = 86_400 * 1_000_000;
+const DAY_US: u64 = 86_400 * 1_000_000;
+/// Friday's change may be undone on Monday, or after a holiday.
+const KEPT_US: u64 = 30 * DAY_US;
 /// All secrets of a full configuration fit.
 const BYTES_MAX: usize = tiebeam_proto::limits::CONFIG_LIMITS.1;
 
@@ -28,7 +30,7 @@ pub struct KeptSecrets {
     bytes: usize,
 }
 
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Kept {
     expires_us: u64,
     until: Option<Time>,
@@ -41,10 +43,30 @@ impl KeptSecrets {
         self.by_revision.is_empty()
     }
 
-    /// The secrets that this revision has taken away.
-    pub fn of_revision(&self, revision: u64, now: Now) -> Option<&SealedByPath> {
-        let kept = self.by_revision.get(&revision)?;
-        now.is_before_expiry(kept.expires_us, kept.until).then_some(&kept.secrets)
+    /// The secrets that this revision and the later ones have taken away, with their paths.
+    pub fn since(&self, revision: u64, now: Now) -> impl Iterator<Item = (&String, &Value)> {
+        let later = self.by_revision.range(revision..).map(|(_, kept)| kept);
+        let valid = later.filter(move |kept| now.is_before_expiry(kept.expires_us, kept.until));
+        valid.flat_map(|kept| &kept.secrets)
+    }
+
+    /// Drops the old secrets at and below a path, also at the paths from which they were moved.
+    pub(crate) fn forget(&mut self, at: &str) {
+        let all = self.by_revision.clone();
+        let secrets = all.values().flat_map(|kept| &kept.secrets);
+        let own = secrets.filter(|(path, _)| tiebeam_proto::path::covers(at, path));
+        let digests = BTreeSet::from_iter(own.map(|(_, secret)| sealed_secret_digest(secret)));
+        let is_forgotten = |secret: &Value| digests.contains(&sealed_secret_digest(secret));
+        for (revision, kept) in all.iter().filter(|it| it.1.secrets.values().any(is_forgotten)) {
+            let mut rest = Kept::clone(kept);
+            rest.secrets.retain(|_, secret| !is_forgotten(secret));
+            rest.bytes = size_of_secrets(&rest.secrets);
+            self.bytes -= kept.bytes - rest.bytes;
+            match rest.secrets.is_empty() {
+                true => self.by_revision.remove(revision),
+                false => self.by_revision.insert(*revision, Arc::new(rest)),
+            };
+        }
     }
 
     pub(crate) fn evict(&mut self, clock_us: u64) {
@@ -56,6 +78,24 @@ impl KeptSecrets {
             self.by_revision.remove(&revision);
         }
     }
+}
+
+fn size_of_secrets(secrets: &SealedByPath) -> usize {
+    secrets.values().map(|sealed| sealed.to_string().len()).sum()
+}
+
+/// The paths at and below `at` that have a secret.
+pub fn sealed_paths(config: &ConfigTree, at: &ConfigPath) -> Vec<ConfigPath> {
+    fn collect(at: ConfigPath, node: &TreeNode, found: &mut Vec<ConfigPath>) {
+        if node.is_sealed() {
+            found.push(at);
+        } else {
+            node.children().for_each(|(name, child)| collect(at.child(name), child, found));
+        }
+    }
+    let mut found = Vec::new();
+    config.get(at).into_iter().for_each(|node| collect(at.clone(), node, &mut found));
+    found
 }
 
 /// Each secret of a redacted value, with its path and its hash.
@@ -91,10 +131,12 @@ impl State {
                 secrets.extend(sealed_secrets(before, at, old));
             }
         }
-        let bytes = secrets.values().map(|sealed| sealed.to_string().len()).sum();
+        let bytes = size_of_secrets(&secrets);
         if (1..=BYTES_MAX).contains(&bytes) {
-            let expires_us = self.clock_us.saturating_add(KEPT_US);
-            let kept = Kept { expires_us, until: self.wall_clock_expiry(KEPT_US), bytes, secrets };
+            let is_long = self.feature_level >= crate::feature_level::SECRET_ANSWERS;
+            let kept_us = if is_long { KEPT_US } else { DAY_US };
+            let expires_us = self.clock_us.saturating_add(kept_us);
+            let kept = Kept { expires_us, until: self.wall_clock_expiry(kept_us), bytes, secrets };
             self.kept_secrets.by_revision.insert(self.revision, Arc::new(kept));
             self.kept_secrets.bytes += bytes;
         }
@@ -122,11 +164,12 @@ mod tests {
 
     fn has(state: &State, revision: u64) -> bool {
         let now = Now { clock_us: state.clock_us, wall: state.wall };
-        state.kept_secrets.of_revision(revision, now).is_some()
+        state.kept_secrets.by_revision.contains_key(&revision)
+            && state.kept_secrets.since(revision, now).next().is_some()
     }
 
     #[test]
-    fn secrets_are_kept_for_a_day_and_the_oldest_go_first() {
+    fn at_level_23_secrets_are_kept_for_a_day_and_the_oldest_go_first() {
         let mut state = single_node_state();
         state.feature_level = crate::feature_level::KEPT_SECRETS - 1;
         (0..2).for_each(|_| replace(&mut state, "a", 60_000));
@@ -138,7 +181,7 @@ mod tests {
         assert!(state.kept_secrets.bytes <= BYTES_MAX);
         assert!(!has(&state, first) && has(&state, first + 40) && has(&state, state.revision));
 
-        state.clock_us += KEPT_US;
+        state.clock_us += DAY_US;
         assert!(!has(&state, state.revision));
         replace(&mut state, "new", 1);
         assert_eq!(state.kept_secrets, KeptSecrets::default());
@@ -147,7 +190,6 @@ mod tests {
     #[test]
     fn an_entry_that_changes_no_value_drops_expired_secrets() {
         let mut state = single_node_state();
-        state.feature_level = crate::feature_level::KEPT_SECRETS;
         (0..2).for_each(|_| replace(&mut state, "a", 1));
 
         // Each entry advances the clock by one microsecond.
@@ -156,5 +198,16 @@ mod tests {
         assert!(has(&state, state.revision));
         apply_next_entry(&mut state, command_intent_entry(11));
         assert_eq!(state.kept_secrets, KeptSecrets::default());
+    }
+
+    #[test]
+    fn forgetting_a_path_keeps_the_secrets_of_the_others() {
+        let mut state = single_node_state();
+        ["a", "ab", "a", "ab", "a"].into_iter().for_each(|name| replace(&mut state, name, 10));
+        state.kept_secrets.forget("app/a");
+        let now = Now { clock_us: state.clock_us, wall: state.wall };
+        let kept = Vec::from_iter(state.kept_secrets.since(0, now));
+        assert_eq!(Vec::from_iter(kept.iter().map(|it| it.0)), ["app/ab"]);
+        assert_eq!(state.kept_secrets.bytes, kept[0].1.to_string().len());
     }
 }

@@ -227,6 +227,8 @@ pub enum PlannedStateWrite {
     Approve { plan: String, by: String },
     /// Lets the other writes use the reserve for undos. From feature level 23 on.
     UseUndoReserve,
+    /// Drops the kept secrets at and below a path, with those that this job replaces.
+    ForgetSecrets { path: String },
 }
 
 impl PlannedStateWrite {

@@ -155,6 +155,7 @@ pub fn find_irreversible_effect(
         PlannedStateWrite::ApiToken { .. } | PlannedStateWrite::ApiTokenRevoke { .. } => {
             Some("a change of API tokens")
         }
+        PlannedStateWrite::ForgetSecrets { .. } => Some("a change that forgets old secrets"),
         PlannedStateWrite::File { .. } => Some("a change of a bucket's files"),
         PlannedStateWrite::LockRelease { .. }
         | PlannedStateWrite::DropRetractions { .. }
@@ -219,6 +220,10 @@ impl State {
                 written: config.get(&at).map(|node| node.hash()),
             }
         };
+        // These jobs change a schema only to add a mark, which a revert keeps.
+        let only_marks = self.feature_level >= crate::feature_level::SECRET_ANSWERS
+            && ["config_set", "config_merge", "config_change"].contains(&&*job.record.name);
+        let changes = changes.iter().filter(|it| !(only_marks && it.path.starts_with("schemas")));
         let within_us = within_s.saturating_mul(1_000_000);
         let change = UnconfirmedChange {
             job: job.record.job.clone(),
@@ -228,7 +233,7 @@ impl State {
             confirm_by: Time(self.wall.0.saturating_add_unsigned(within_us)),
             is_clock_suspect: self.wall_clock_expiry(within_us).is_none(),
             is_by_token: self.is_by_token(&job.record, None),
-            paths: changes.iter().flat_map(own_paths).map(path).collect(),
+            paths: changes.flat_map(own_paths).map(path).collect(),
         };
         job.set_result_plan_field("confirm_by", json!(change.confirm_by));
         self.unconfirmed.insert(job.sequence, change);

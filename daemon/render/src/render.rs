@@ -27,10 +27,11 @@ fn render_file(request: &RenderInput, file: &FileSpec) -> Result<RenderedFile, S
     if has_secret && file.mode.is_some_and(|mode| mode & READABLE_BY_OTHERS != 0) {
         return Err("it has a secret, so its `mode` must not let others read it".to_owned());
     }
-    let of_hash = find_hash(&request.values, &content).map(|path| {
-        format!("it has the hash of a secret in place of {path}: set the secret itself there")
-    });
-    let warning = [warning, of_hash].into_iter().flatten().reduce(|one, other| one + "; " + &other);
+    if let Some(path) = find_hash(&request.values, &content) {
+        return Err(format!(
+            "it has the hash of a secret in place of {path}: set the secret itself there"
+        ));
+    }
     Ok(RenderedFile { content, has_secret, warning })
 }
 

@@ -22,7 +22,7 @@ use tiebeam_executor::job_call_admission::{
 use tiebeam_history::cause::Cause;
 use tiebeam_jobs::framework::environment::ChildJobOptions;
 use tiebeam_jobs::schedules::due_runs::DueScheduledRun;
-use tiebeam_jobs::shared::approvals;
+use tiebeam_jobs::shared::{approvals, authority};
 use tiebeam_proto::record::{JobRecord, RequestFacts};
 use tiebeam_proto::{ErrorCode, RpcError, canonical, request_headers};
 use tiebeamd_front::service_trait::RpcCallContext;
@@ -52,6 +52,7 @@ pub(super) fn admit(
     check_integer_range(&kwargs.params)?;
     failed_devices::resolve(engine, &mut caller, job, &mut kwargs.params)?;
     let plan = saved_plan_lookup::resolve_saved_plan(engine, &caller.user, job, &mut kwargs)?;
+    authority::refuse_private_key(job, &kwargs.params)?;
     let state = engine.applied.state();
     let mut call = authorize(engine, &state, origin, job, caller, kwargs)?;
     check_reason(&call)?;

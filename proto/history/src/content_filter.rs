@@ -151,6 +151,11 @@ impl HistoryContentFilter {
         Ok(())
     }
 
+    /// The configuration path that a matching job has changed.
+    pub fn changed_path(&self) -> Option<&str> {
+        self.path.as_ref().map(|filter| filter.path.as_str())
+    }
+
     pub(crate) fn set_path(&mut self, path: &str) -> Result<(), RpcError> {
         let path = path.strip_prefix('/').unwrap_or(path);
         if !path.is_empty() && path.split('/').any(str::is_empty) {

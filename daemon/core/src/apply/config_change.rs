@@ -195,9 +195,8 @@ impl State {
             }
             PlannedStateWrite::PermitRevoke { id } => drop(pending.permits.issued.remove(id)),
             PlannedStateWrite::PermitTakeOver { id, by } => pending.permits.set_issuer(*id, by),
-            PlannedStateWrite::CancelTokenJobs { .. }
-            | PlannedStateWrite::Shown { .. }
-            | PlannedStateWrite::UseUndoReserve => {}
+            PlannedStateWrite::CancelTokenJobs { .. } | PlannedStateWrite::Shown { .. } => {}
+            PlannedStateWrite::ForgetSecrets { .. } | PlannedStateWrite::UseUndoReserve => {}
             PlannedStateWrite::ApiToken { id, token } => self.add_api_token(pending, id, token),
             PlannedStateWrite::ApiTokenRevoke { id } => drop(pending.api_tokens.remove(&**id)),
             PlannedStateWrite::ResolveUnconfirmed { job } => pending.resolved = Some(job.clone()),

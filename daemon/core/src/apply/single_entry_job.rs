@@ -7,7 +7,9 @@ use crate::apply_effects::ApplyResult;
 use crate::config::validation::Phase;
 use crate::job::idempotency_keys::KeyLookup;
 use crate::job::live::{DERIVED_US, Job, format_job_id};
-use crate::raft_proposal::{JobFunctionResult, JobSubmission, SingleEntryJobProposal};
+use crate::raft_proposal::{
+    JobFunctionResult, JobSubmission, PlannedStateWrite, SingleEntryJobProposal,
+};
 use crate::replicated_state::State;
 use std::sync::Arc;
 use tiebeam_proto::outcome::Move;
@@ -198,6 +200,11 @@ impl State {
         if pending.is_some() {
             self.recovery.settle(&self.config, &plan.writes);
             self.cancel_jobs_of_tokens(entry, &plan.writes, &job.record.user, time);
+            for write in &plan.writes {
+                if let PlannedStateWrite::ForgetSecrets { path } = write {
+                    self.kept_secrets.forget(path);
+                }
+            }
         }
         job.set_outcome(plan.outcome, plan.error.clone());
         entry.add_log_index_to_job_record(&mut job);

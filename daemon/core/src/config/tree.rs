@@ -129,6 +129,11 @@ impl PartialEq for TreeNode {
 pub type ChildDiff = (MapKey, Option<Arc<TreeNode>>, Option<Arc<TreeNode>>);
 
 impl TreeNode {
+    /// Whether this is an encrypted secret.
+    pub fn is_sealed(&self) -> bool {
+        matches!(self, TreeNode::Leaf(leaf) if sealed_secret_digest(&leaf.value).is_some())
+    }
+
     /// The hash of the content.
     pub fn hash(&self) -> Hash {
         match self {

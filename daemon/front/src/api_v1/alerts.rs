@@ -67,12 +67,12 @@ struct Trigger<'a> {
 /// Why an alert gets no job.
 enum NoJob {
     Skipped(String),
-    Refused(ApiHttpError),
+    Refused(Box<ApiHttpError>),
 }
 
 impl<E: Into<ApiHttpError>> From<E> for NoJob {
     fn from(error: E) -> NoJob {
-        NoJob::Refused(error.into())
+        NoJob::Refused(Box::new(error.into()))
     }
 }
 
@@ -267,7 +267,8 @@ pub(super) async fn post(
         let (state, job, why) = match started {
             Ok(job) => (AlertState::Started, job, None),
             Err(NoJob::Skipped(why)) => (AlertState::Skipped, Value::Null, Some(why)),
-            Err(NoJob::Refused(ApiHttpError(own, error))) => {
+            Err(NoJob::Refused(refusal)) => {
+                let ApiHttpError(own, error) = *refusal;
                 if status == StatusCode::OK || own == StatusCode::SERVICE_UNAVAILABLE {
                     status = own;
                 }

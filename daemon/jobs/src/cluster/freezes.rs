@@ -3,6 +3,7 @@
 use crate::framework::error::{invalid_param, list_some};
 use crate::framework::params::{Strings, params};
 use crate::shared::approvals;
+use crate::shared::wildcards;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::access::user_name_reuse::account_creation_revision;
@@ -186,8 +187,9 @@ fn new_freeze(state: &State, now: Time, params: &Params) -> Result<Freeze, RpcEr
         }
     }
     // A freeze of a mistyped list would be accepted, and would freeze nothing.
-    if paths.iter().any(|it| it.contains([',', '*']) && !exists(state, it)) {
-        let error = invalid_param("paths", "a path has `,` or `*`, and there is no value at it");
+    paths.iter().try_for_each(|path| wildcards::refuse(&state.config, "paths", path))?;
+    if paths.iter().any(|it| it.contains(',') && !exists(state, it)) {
+        let error = invalid_param("paths", "a path has `,`, and there is no value at it");
         return Err(error.hint(
             "give several paths as a list, such as '[app/a, app/b]'; a path covers all below it",
         ));

@@ -6,6 +6,7 @@ use crate::shared::app_config_writes::{
 };
 use crate::shared::change_paths::{self, Args};
 use crate::shared::config_path_permits::{change_permits, revealable_paths};
+use crate::shared::secret_answers;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,13 +34,11 @@ pub(crate) static JOB: Job = Job {
         ],
         locks,
         extra_secrets: |state, params| {
-            let values = Args::read(params).values();
-            let is_secret =
-                !values.is_empty() && may_be_secret(state, &values, || locks(state, params));
-            Vec::from_iter(is_secret.then_some("set"))
+            Vec::from_iter(may_be_secret(state, params, || locks(state, params)).then_some("set"))
         },
         suspect_params,
         precheck: check_params,
+        state_check: |state, _, params| secret_answers::check_values(state, params),
         scope: Some(|state, caller, params| {
             change_permits(change_paths::JOB, state, caller, params)
         }),
@@ -50,12 +49,13 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(config_change(run)),
 };
 
-fn locks(_: &State, params: &Params) -> Vec<PathLock> {
+fn locks(state: &State, params: &Params) -> Vec<PathLock> {
     let args = Args::read(params);
     let written = BTreeSet::from_iter(args.written());
     let read = args.conditions().into_iter().filter(|(path, _)| !path.is_within(&written));
     let read = read.map(|(path, _)| PathLock::read(path.as_str()));
-    written.iter().map(|path| PathLock::write(path.as_str())).chain(read).collect()
+    let writes = written.iter().map(|path| PathLock::write(path.as_str()));
+    writes.chain(read).chain(secret_answers::lock(state, params)).collect()
 }
 
 fn suspect_params(state: &State, params: &Params) -> Vec<&'static str> {
@@ -129,12 +129,15 @@ async fn config_change(run: Run) -> Result<Value, JobError> {
     }
     args.deleted().iter().try_for_each(|path| config_delete::delete(&run, path))?;
     let revealable = revealable_paths(&run);
-    for (path, value) in args.values() {
-        refuse_sealed_secret_key(value)?;
-        write_value_sealing_secrets(&run, &path, value.clone(), &revealable)?;
-        if !value.is_object() {
-            run.set_number_types(&path, value)?;
+    secret_answers::store(&run, || {
+        for (path, value) in args.values() {
+            refuse_sealed_secret_key(value)?;
+            write_value_sealing_secrets(&run, &path, value.clone(), &revealable)?;
+            if !value.is_object() {
+                run.set_number_types(&path, value)?;
+            }
         }
-    }
+        Ok(())
+    })?;
     Ok(json!(run.config_changes()))
 }

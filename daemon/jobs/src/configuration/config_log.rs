@@ -47,6 +47,13 @@ pub(crate) static JOB: Job = Job {
         params: Args::PARAMS,
         examples: &["{}", r#"{"path": "users", "since": "2026-11-01T00:00:00Z", "limit": 10}"#],
         precheck: check_params,
+        state_check: |state, _, params| {
+            crate::shared::wildcards::refuse(
+                &state.config,
+                "path",
+                Args::read(params).path.as_str(),
+            )
+        },
         scope: Some(|state, caller, params| covering_permits("config_log", state, caller, params)),
         ..Declaration::READ
     },

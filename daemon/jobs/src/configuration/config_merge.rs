@@ -1,12 +1,13 @@
 //! `config_merge`: merges a patch below `app`.
 
 use crate::framework::error::invalid_param;
-use crate::framework::params::params;
+use crate::framework::params::{Strings, params};
 use crate::shared::app_config_writes::{
-    apply_patch, check_app_path, check_expected_revision, params_to_redact, path_param_write_lock,
-    refuse_sealed_secret_key, suspect_params,
+    apply_patch, check_app_path, check_expected_revision, params_to_redact,
+    refuse_sealed_secret_key, suspect_params, value_locks,
 };
 use crate::shared::config_path_permits::{covering_permits, revealable_paths};
+use crate::shared::secret_answers;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::ConfigPath;
@@ -24,6 +25,8 @@ params! { struct Args<'a> {
     expect_revision: Option<i64> = optional(Int);
     /// what a null does: `remove` removes the key, and `keep` stores the null as a value
     nulls: Option<&'a str> = optional(Line);
+    secrets: Strings<'a> = secret_answers::Args::secrets;
+    plain: Strings<'a> = secret_answers::Args::plain;
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -39,7 +42,8 @@ pub(crate) static JOB: Job = Job {
             in an imported file. Returns the diff.",
         params: Args::PARAMS,
         examples: &[r#"{"path": "app/web", "value": {"port": 8081, "debug": null}}"#],
-        locks: path_param_write_lock,
+        locks: value_locks,
+        state_check: |state, _, params| secret_answers::check_values(state, params),
         extra_secrets: params_to_redact,
         suspect_params: |state, params| suspect_params(state, params, merge_patch),
         precheck: check_params,
@@ -66,6 +70,8 @@ async fn config_merge(run: Run) -> Result<Value, JobError> {
     refuse_sealed_secret_key(&patch)?;
     check_expected_revision(&run, &path)?;
     let keep = args.nulls == Some("keep");
-    apply_patch(&run, &path, &patch, keep, &revealable_paths(&run))?;
+    secret_answers::store(&run, || {
+        apply_patch(&run, &path, &patch, keep, &revealable_paths(&run))
+    })?;
     Ok(json!(run.config_changes()))
 }

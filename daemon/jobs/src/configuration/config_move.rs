@@ -1,18 +1,24 @@
 //! `config_move`: renames a value or a subtree below `app`, with its secrets.
 
 use super::restored_secrets;
-use crate::framework::error::list_some;
 use crate::shared::app_config_writes::{check_path_lengths, secret_paths};
 use crate::shared::change_paths::{MOVE, MoveArgs};
-use crate::shared::config_path_permits::{change_permits, revealable_paths};
-use crate::shared::secret_warnings::marking_advice;
+use crate::shared::config_path_permits::{
+    change_permits, check_size_of_marks, permitted_paths, revealable_paths,
+};
+use crate::shared::secret_marks::{
+    self, Removal, Schemas, has_only_marks, rules, rules_for_secret, with_marks,
+};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use tiebeam_core::config::schema_index::overlapping_schemas;
+use tiebeam_core::config::tree::sealed_ciphertext;
+use tiebeam_core::config::validation::check_secret_against_schemas;
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::job::path_lock::PathLock;
-use tiebeam_core::kept_secrets::sealed_secrets;
-use tiebeam_core::{ConfigPath, feature_level, kept_secrets};
+use tiebeam_core::kept_secrets::sealed_paths;
+use tiebeam_core::{ConfigPath, State, feature_level};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::phrases::NOTHING_AT;
 
@@ -21,16 +27,14 @@ pub(crate) static JOB: Job = Job {
         name: MOVE,
         group: "configuration",
         summary: "Rename a value or a subtree, with its secrets",
-        description: "Moves what is at `from` to `to` in one revision. Schemas and permits stay \
-            where they are, and a schema at `to` must mark each secret. One permit must allow \
-            `config_get` and `config_delete` for `from`, and `config_set` for `to`. Returns the \
-            diff.",
+        description: "Moves what is at `from` to `to` in one revision, with the schemas at and \
+            below `from`. A secret stays one, and must pass the schemas of its new path. Permits \
+            stay where they are. One permit must allow `config_get` and `config_delete` for \
+            `from`, and `config_set` for `to`, and only an administrator moves a schema with \
+            rules. Returns the diff.",
         params: MoveArgs::PARAMS,
         examples: &[r#"{"from": "app/web", "to": "app/shop/web"}"#],
-        locks: |_, params| {
-            let MoveArgs { from, to } = MoveArgs::read(params);
-            vec![PathLock::write(from.as_str()), PathLock::write(to.as_str())]
-        },
+        locks,
         precheck: check_params,
         scope: Some(|state, caller, params| change_permits(MOVE, state, caller, params)),
         has_volatile_preview: true,
@@ -39,6 +43,14 @@ pub(crate) static JOB: Job = Job {
     },
     run: |run| Box::pin(async move { config_move(&run) }),
 };
+
+fn locks(state: &State, params: &Params) -> Vec<PathLock> {
+    let MoveArgs { from, to } = MoveArgs::read(params);
+    let has_schema = overlapping_schemas(&state.config, &from).iter().any(|it| from.covers(&it.0));
+    let writes_schemas = has_schema || !sealed_paths(&state.config, &from).is_empty();
+    let paths = [from.as_str(), to.as_str()].into_iter().chain(writes_schemas.then_some("schemas"));
+    paths.map(PathLock::write).collect()
+}
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
     let MoveArgs { from, to } = MoveArgs::read(params);
@@ -54,41 +66,80 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
     Ok(())
 }
 
-/// Checks that each secret stays one, and that each value in clear stays in clear. `value` is
-/// redacted.
-fn check_secrets(run: &Run, args: &MoveArgs, value: &Value) -> Result<(), JobError> {
-    let sealed = sealed_secrets(&run.config(), args.from.clone(), value);
-    let [sources, targets] =
-        [&args.from, &args.to].map(|at| kept_secrets::hidden_secrets(at.clone(), value));
-    let pairs = sources.into_iter().zip(targets).map(|(from, to)| (from.0, to.0));
-    let (sources, targets): (Vec<_>, Vec<_>) =
-        pairs.filter(|(from, _)| sealed.contains_key(from.as_str())).unzip();
-    let revealable = revealable_paths(run);
-    let mut pairs = sources.iter().zip(&targets);
-    if let Some((source, _)) =
-        pairs.find(|(from, to)| to.is_within(&revealable) && !from.is_within(&revealable))
-    {
-        return Err(JobError::Declined(format!(
-            "you may not reveal {source}, so you cannot move it to a path where you may"
-        )));
+impl MoveArgs {
+    fn target_of(&self, source: &ConfigPath) -> ConfigPath {
+        source.segments().skip(self.from.depth()).fold(self.to.clone(), |at, key| at.child(&key))
     }
-    let marked = BTreeSet::from_iter(secret_paths(run, &args.to, value));
-    let targets = BTreeSet::from_iter(targets);
-    if let Some(clear) = marked.difference(&targets).next() {
+}
+
+/// Takes along the schemas at and below `from`. Their marks also stay there.
+fn move_schemas(run: &Run, args: &MoveArgs) -> Result<Vec<ConfigPath>, JobError> {
+    let (config, mut schemas) = (run.config(), Schemas::new());
+    for (source, schema) in run.schemas(&args.from).into_iter().filter(|it| args.from.covers(&it.0))
+    {
+        let target = args.target_of(&source);
+        let mut moved = Value::clone(&schema);
+        let present = secret_marks::stored_at(&config, &target).filter(|it| !has_only_marks(it));
+        if !has_only_marks(&schema) {
+            if run.needs_permit(&run.state()) {
+                return Err(JobError::Declined(format!(
+                    "the schema of {source} must move too: ask an administrator to move it"
+                )));
+            }
+            if present.is_some_and(|it| rules(Some(&it)) != rules(Some(&schema))) {
+                return Err(JobError::Declined(format!(
+                    "{source} and {target} have different schemas: first remove one with `tiebeam \
+                     config schema set {target} schema: null`"
+                )));
+            }
+            schemas.insert(source.clone(), with_marks(&config, &source, None, Removal::Ignored));
+        } else if let Some(present) = present {
+            moved = present;
+            secret_marks::inherit(&mut moved, &schema, Removal::Ignored);
+        }
+        schemas.insert(target.clone(), with_marks(&config, &target, Some(moved), Removal::Ignored));
+    }
+    secret_marks::write(run, &schemas)?;
+    Ok(schemas.into_keys().collect())
+}
+
+/// Checks that each secret stays one and fits its new path, and that each value in clear stays in
+/// clear. `value` is redacted.
+fn move_secrets(run: &Run, args: &MoveArgs, value: &Value) -> Result<Vec<ConfigPath>, JobError> {
+    let before = &run.state().config;
+    let sources = sealed_paths(before, &args.from);
+    let targets = Vec::from_iter(sources.iter().map(|source| args.target_of(source)));
+    let placed = BTreeSet::from_iter(&targets);
+    let marked = secret_paths(&run.config(), &args.to, value);
+    if let Some(clear) = marked.iter().find(|at| !placed.contains(at)) {
         return Err(JobError::Declined(format!(
             "a schema marks {clear} as a secret, but what would go there is not one secret, and \
              the history has it in clear. Delete it before the move, and set a new secret"
         )));
     }
-    let unmarked: Vec<ConfigPath> = targets.difference(&marked).cloned().collect();
-    if unmarked.is_empty() {
-        return Ok(());
+    let own = permitted_paths(run, "config_set");
+    secret_marks::write(run, &secret_marks::schemas_with(run, None, &targets, own.as_ref())?)?;
+    let (config, revealable) = (run.config(), revealable_paths(run));
+    for (source, target) in sources.iter().zip(&targets) {
+        let is_new =
+            !rules_for_secret(&config, target).is_subset(&rules_for_secret(before, source));
+        if !source.is_within(&revealable) {
+            // Whoever can test a secret against patterns can read it.
+            let why = match target.is_within(&revealable) {
+                true => "to a path where you may".to_owned(),
+                false if is_new => format!("to {target}, whose schema has other rules"),
+                false => continue,
+            };
+            let text = format!("you may not reveal {source}, so you cannot move it {why}");
+            return Err(JobError::Declined(text));
+        }
+        let stored = before.get(source).map(|node| node.to_sealed_value()).unwrap_or_default();
+        if let Some(sealed) = sealed_ciphertext(&stored).filter(|_| is_new) {
+            let secret = run.secrets().open(sealed)?;
+            check_secret_against_schemas(&run.schemas(target), target, &secret)?;
+        }
     }
-    Err(JobError::Declined(format!(
-        "no schema marks the new path of a secret: {}. Before you move it, {}",
-        list_some(&unmarked, 20),
-        marking_advice(&unmarked)
-    )))
+    Ok(targets)
 }
 
 fn config_move(run: &Run) -> Result<Value, JobError> {
@@ -102,7 +153,8 @@ fn config_move(run: &Run) -> Result<Value, JobError> {
         return Err(JobError::Declined(format!("{to} exists already: delete it first")));
     }
     check_path_lengths(to.as_str().len(), &value)?;
-    check_secrets(run, &args, &value)?;
+    let marked = [move_schemas(run, &args)?, move_secrets(run, &args, &value)?].concat();
+    check_size_of_marks(run, &["config_set"], &marked)?;
     let stored = run.config().get(from).map(|node| node.to_sealed_value()).unwrap_or_default();
     run.remove_config(from)?;
     run.set_config(to, stored)?;

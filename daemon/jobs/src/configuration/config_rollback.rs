@@ -23,6 +23,8 @@ params! { struct Args {
     revision: Option<u64> = mandatory(Int).with_minimum(1);
     /// restore only this path, such as app/web, users/alice or settings
     path: ConfigPath = optional(Path);
+    /// whether the old secrets below `app` return too; they are kept for 30 days (default: true)
+    secrets: bool = optional(Bool), default true;
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -31,9 +33,10 @@ pub(crate) static JOB: Job = Job {
         group: "configuration",
         summary: "Create a new revision with the content of an old one",
         description: "Restores the configuration, or only `path`, to its state at `revision`. The \
-            revisions in between stay in the history. Passwords, keys, tokens, secrets and \
-            login rights that were removed are never restored, so a restored user cannot log \
-            in until you run `user_modify` and `user_passwd`. Nodes, devices and the \
+            revisions in between stay in the history. Below `app` it restores every value and \
+            secret, or changes nothing. Marks of secrets stay. Passwords, keys, tokens and \
+            login rights of users that were removed are never restored, so a restored user cannot \
+            log in until you run `user_modify` and `user_passwd`. Nodes, devices and the \
             cluster's identity are not changed. A section is restored only if the caller may \
             use that section's jobs. The warnings list what was left out. Use `dry_run` to \
             see the diff first. Returns the diff.",
@@ -153,7 +156,7 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
 }
 
 async fn config_rollback(run: Run) -> Result<Value, JobError> {
-    let Args { path: wanted, revision, .. } = Args::read(run.params());
+    let Args { path: wanted, revision, secrets } = Args::read(run.params());
     let old = super::config_get::config_at_revision(&run, revision)?;
     let revision = revision.unwrap_or_default();
     let mut skipped = Vec::new();
@@ -172,9 +175,12 @@ async fn config_rollback(run: Run) -> Result<Value, JobError> {
             continue;
         }
         let value = old.redacted_value(&at);
-        let sealed = restored_secrets::for_rollback(&run, &at, &old);
+        let mut sealed = restored_secrets::for_rollback(&run, &at, &old);
+        if let Some(value) = value.as_ref().filter(|_| secrets) {
+            restored_secrets::add_kept(&run, revision + 1, (&at, value), &mut sealed)?;
+        }
         let filled = value.as_ref().map(|old| restored_secrets::fill_in(&at, old, &sealed));
-        rollback_writes::restore_config_path(&run, &at, filled.as_ref(), &mut skipped)?;
+        rollback_writes::restore_config_path(&run, (&at, filled.as_ref()), secrets, &mut skipped)?;
         if run.state().has_number_types_at(revision)
             && let Some(value) = &value
         {
@@ -191,5 +197,5 @@ async fn config_rollback(run: Run) -> Result<Value, JobError> {
             }
         }
     }
-    rollback_writes::finish_rollback(&run, revision, skipped)
+    rollback_writes::finish_rollback(&run, skipped)
 }

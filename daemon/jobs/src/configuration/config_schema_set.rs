@@ -2,12 +2,13 @@
 
 use crate::framework::error::invalid_param;
 use crate::framework::params::{Strings, params};
-use crate::shared::app_config_writes::{check_app_path, child_path};
-use crate::shared::config_path_permits::{check_size_of_marks, marking_permits};
+use crate::shared::app_config_writes::check_app_path;
+use crate::shared::config_path_permits::{
+    MARK_SECRETS, check_size_of_marks, marking_permits, permitted_paths,
+};
+use crate::shared::{secret_marks, wildcards};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::config::path::path;
-use tiebeam_core::config::tree::sealed_secret_digest;
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{ConfigPath, ConfigTree, config};
@@ -34,9 +35,9 @@ pub(crate) static JOB: Job = Job {
             `\"writeOnly\": true`) marks a value as secret: it is validated and encrypted \
             when it is set, and is shown as a salted hash. These marks are read at \
             the top level of the schema and below `properties` and `additionalProperties`. A \
-            path that holds a plaintext value cannot be marked, because the history contains \
-            that value. Delete the value with `config_delete`, mark the path, and then set a \
-            new secret. Returns the diff.",
+            mark outlasts its schema, and only `\"secret\": false` removes it. To mark a path \
+            that has a value in clear, give `config_set` a new value with `secrets`. Returns the \
+            diff.",
         params: Args::PARAMS,
         examples: &[
             r#"{"path": "app/web", "schema": {"type": "object", "properties":
@@ -49,6 +50,7 @@ pub(crate) static JOB: Job = Job {
             vec![PathLock::read(covered.as_str()), PathLock::write("schemas")]
         },
         precheck: check_params,
+        state_check: |state, _, params| refuse_wildcards(&state.config, params),
         scope: Some(|state, caller, params| {
             let secrets = secret_paths(params).ok().filter(|_| !params.contains_key("schema"));
             marking_permits(state, caller, &secrets.unwrap_or_default())
@@ -78,52 +80,61 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
     }
 }
 
+/// A schema with `*` that is stored already can be changed and removed.
+fn refuse_wildcards(config: &ConfigTree, params: &Params) -> Result<(), RpcError> {
+    let Args { path, schema, secrets } = Args::read(params);
+    if schema != Some(&Value::Null) && secret_marks::stored_at(config, &path).is_none() {
+        wildcards::refuse(config, "path", path.as_str())?;
+    }
+    secrets.iter().try_for_each(|secret| wildcards::refuse(config, "secrets", secret))
+}
+
 async fn config_schema_set(run: Run) -> Result<Value, JobError> {
     let args = Args::read(run.params());
-    if let Some(schema) = args.schema {
-        store(&run, args.path, schema.clone())?;
-    } else {
-        run.depend_on(&path(&["schemas"]));
-        let secrets = secret_paths(run.params())?;
-        for (covered, schema) in super::secret_marks::schemas_with(&run, &args.path, &secrets)? {
-            store(&run, covered, schema)?;
+    let (config, secrets) = (run.config(), secret_paths(run.params())?);
+    let schemas = match args.schema {
+        Some(Value::Null) => {
+            if secret_marks::stored_at(&config, &args.path).is_none() {
+                run.warn(format!("there was no schema for {}", args.path));
+            }
+            secret_marks::replacing(&config, [(args.path, None)].into())
         }
-        if run.needs_permit(&run.state()) {
-            check_size_of_marks(&run, &secrets)?;
+        Some(schema) => {
+            check_schema(&args.path, schema)?;
+            secret_marks::replacing(&config, [(args.path, Some(schema.clone()))].into())
+        }
+        None => {
+            let permitted = permitted_paths(&run, MARK_SECRETS);
+            secret_marks::schemas_with(&run, Some(&args.path), &secrets, permitted.as_ref())?
+        }
+    };
+    for (covered, schema) in &schemas {
+        run.depend_on(covered);
+        let clear =
+            schema.iter().flat_map(|it| plaintext_secret_paths(&config, covered, it)).next();
+        if let Some(at) = clear {
+            return Err(JobError::Failed(format!(
+                "{at} holds a value in clear, and the history keeps it: first set a new one with \
+                 `tiebeam config set --secret`"
+            )));
         }
     }
+    secret_marks::write(&run, &schemas)?;
+    check_size_of_marks(&run, &[MARK_SECRETS], &secrets)?;
     Ok(json!(run.config_changes()))
 }
 
-fn store(run: &Run, covered: ConfigPath, wanted: Value) -> Result<(), JobError> {
-    let schema_path = child_path(&path(&["schemas"]), covered.as_str())?;
-    if wanted.is_null() {
-        if run.has_config_path(&schema_path) {
-            run.remove_config(&schema_path)?;
-        } else {
-            run.warn(format!("there was no schema for {covered}"));
-        }
-        return Ok(());
-    }
-    config::validation::check_schema_limits(&covered, &wanted)
-        .and_then(|()| config::validation::check_schema(&covered, &wanted))
+/// Checks a schema that a caller gives.
+pub(crate) fn check_schema(covered: &ConfigPath, wanted: &Value) -> Result<(), JobError> {
+    config::validation::check_schema_limits(covered, wanted)
+        .and_then(|()| config::validation::check_schema(covered, wanted))
         .map_err(|why| JobError::failed(why.to_string()))?;
-    if has_ignored_secret_mark(&wanted) {
+    if has_ignored_secret_mark(wanted) {
         return Err(JobError::failed(
             "a secret can only be marked at the top of the schema and below `properties` and \
              `additionalProperties`: elsewhere the mark would not be seen",
         ));
     }
-    if run.get_config(&covered).is_some() {
-        let clear = plaintext_secret_paths(&run.config(), &covered, &wanted);
-        if let Some(first) = clear.first() {
-            return Err(JobError::Failed(format!(
-                "{first} holds a value in clear, and the history keeps it: remove it with \
-                    config_delete, set the schema, then set a new secret"
-            )));
-        }
-    }
-    run.set_config(&schema_path, Value::String(wanted.to_string()))?;
     Ok(())
 }
 
@@ -137,10 +148,7 @@ pub(crate) fn plaintext_secret_paths(
     let Some(value) = config.redacted_value(covered) else { return Vec::new() };
     let mut places = Vec::new();
     config::validation::collect_secret_paths(wanted, &value, covered, &mut places);
-    places.retain(|place| {
-        let stored = config.get(place).map(|node| node.to_sealed_value());
-        stored.is_some_and(|stored| sealed_secret_digest(&stored).is_none())
-    });
+    places.retain(|place| config.get(place).is_some_and(|node| !node.is_sealed()));
     places
 }
 

@@ -1,15 +1,18 @@
 //! `config_set`: sets a value below `app`.
 
-use crate::framework::params::params;
+use crate::framework::params::{Strings, params};
 use crate::shared::app_config_writes::{
-    check_app_path, check_expected_revision, params_to_redact, path_param_write_lock,
-    refuse_sealed_secret_key, suspect_params, write_value_sealing_secrets,
+    check_app_path, check_expected_revision, params_to_redact, refuse_sealed_secret_key,
+    suspect_params, value_locks, write_value_sealing_secrets,
 };
 use crate::shared::config_path_permits::{covering_permits, revealable_paths};
+use crate::shared::secret_answers;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::ConfigPath;
 use tiebeam_core::job::declaration::Declaration;
+use tiebeam_core::raft_proposal::PlannedStateWrite;
+use tiebeam_core::{ConfigPath, feature_level};
+use tiebeam_proto::RpcError;
 
 params! { struct Args<'a> {
     /// the path to set, below `app`, such as app/web/port
@@ -19,6 +22,10 @@ params! { struct Args<'a> {
     /// the expected revision of the last change at or below the path, or 0 if the path must not
     /// exist
     expect_revision: Option<i64> = optional(Int);
+    secrets: Strings<'a> = secret_answers::Args::secrets;
+    plain: Strings<'a> = secret_answers::Args::plain;
+    /// keep none of the old secrets of this path, so that no undo brings a leaked one back
+    forget_old: bool = optional(Bool);
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -28,12 +35,15 @@ pub(crate) static JOB: Job = Job {
         summary: "Set a value in the `app` section of the configuration",
         description: "Replaces the value at `path` and creates any missing parent maps. With \
             `expect_revision`, the job ends in `conflict` unless the last change at or below \
-            the path was in that revision (0 means that the path must not exist). Values \
-            that a schema marks as secret are encrypted. A secret is left unchanged if you \
-            pass the salted hash that `config_get` shows. Returns the diff.",
+            the path was in that revision (0 means that the path must not exist). A value \
+            is encrypted if its path is in `secrets`, is marked as secret, or has a secret. A new \
+            value that looks like a secret is refused unless it is encrypted or `plain`. A secret \
+            is left unchanged if you pass the salted hash that `config_get` shows. Returns the \
+            diff.",
         params: Args::PARAMS,
         examples: &[r#"{"path": "app/web/port", "value": 8080}"#],
-        locks: path_param_write_lock,
+        locks: value_locks,
+        state_check: |state, _, params| secret_answers::check_values(state, params),
         extra_secrets: params_to_redact,
         suspect_params: |state, params| suspect_params(state, params, |_, value| value.clone()),
         precheck: check_app_path,
@@ -50,7 +60,14 @@ async fn config_set(run: Run) -> Result<Value, JobError> {
     let value = args.value.cloned().unwrap_or(Value::Null);
     refuse_sealed_secret_key(&value)?;
     check_expected_revision(&run, &path)?;
-    write_value_sealing_secrets(&run, &path, value, &revealable_paths(&run))?;
+    let write = || write_value_sealing_secrets(&run, &path, value, &revealable_paths(&run));
+    secret_answers::store(&run, write)?;
+    if args.forget_old {
+        if run.state().feature_level < feature_level::SECRET_ANSWERS {
+            return Err(RpcError::not_in_this_version(Args::forget_old.name).into());
+        }
+        run.add_state_write(PlannedStateWrite::ForgetSecrets { path: path.to_string() });
+    }
     let is_typed =
         run.environment().own_job().is_none_or(|job| run.state().has_number_types_of(job.sequence));
     if is_typed && let Some(leaf) = args.value.filter(|it| !it.is_object()) {

@@ -4,9 +4,10 @@ use super::config_get::config_at_revision;
 use super::restored_secrets;
 use super::rollback_writes::{self, missing_rights_reason};
 use crate::configuration::rollback_rules;
+use crate::framework::error::list_some;
 use crate::framework::params::params;
-use crate::shared::app_config_writes::without_secrets;
 use crate::shared::config_path_permits::{covering_permits, permitted_paths};
+use crate::shared::secret_marks::{self, undoable_changes};
 use crate::shared::template_changes::{
     changed_templates, check_files_are_free, retract_files, with_config,
 };
@@ -16,19 +17,21 @@ use std::collections::BTreeSet;
 use tiebeam_core::config::path::{path, without_descendants};
 use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::job::path_lock::PathLock;
-use tiebeam_core::kept_secrets::{SealedByPath, hidden_secrets};
+use tiebeam_core::kept_secrets::SealedByPath;
 use tiebeam_core::{ConfigPath, config, feature_level, templates};
-use tiebeam_proto::record::{Change, is_hidden_secret};
+use tiebeam_proto::record::{Change, JobRecord, is_hidden_secret};
 use tiebeam_proto::whole_floats::are_equivalent;
+
+/// How many revisions a failed undo reads to name another one.
+const SEARCHED_MAX: usize = 100;
 
 params! { struct Args {
     /// the revision to undo, as listed by config_log
     revision: u64 = mandatory(Int).with_minimum(1);
     /// fail and change nothing if an item cannot be restored (default: false)
     strict: bool = optional(Bool);
-    /// also bring back the secrets below `app` that it replaced or deleted; they are kept for a
-    /// day (default: false)
-    secrets: bool = optional(Bool);
+    /// whether the old secrets below `app` return too; they are kept for 30 days (default: true)
+    secrets: bool = optional(Bool), default true;
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -39,8 +42,9 @@ pub(crate) static JOB: Job = Job {
         description: "Restores each path that the revision changed to its previous value. If one \
             of those paths has changed again since, the job ends in `conflict` and changes \
             nothing. It restores templates, and what `config_rollback` restores. The \
-            warnings list all other items. Nodes and the cluster's identity are not changed. Use \
-            `dry_run` to see the diff first. Returns the diff.",
+            warnings list all other items, and it fails if it can restore nothing. Nodes and the \
+            cluster's identity are not changed. Use `dry_run` to see the diff first. Returns the \
+            diff.",
         params: Args::PARAMS,
         examples: &[r#"{"revision": 17}"#],
         locks: |_, _| {
@@ -60,14 +64,37 @@ pub(super) fn narrow_locks(run: &Run, is_deferred: bool) -> Option<Vec<PathLock>
     if revision > run.state().revision && !is_deferred {
         return Some(Vec::new());
     }
-    let mut paths = changed_leaves(&run.history().record_of_revision(revision).ok()??.change);
-    paths.retain(|at| jobs_needed_to_undo(at.section()).is_some());
-    if permitted_paths(run, "config_undo")
-        .is_some_and(|own| !paths.iter().all(|at| at.is_within(&own)))
-    {
-        return Some(Vec::new());
-    }
+    let paths = own_leaves(run, &*run.history().record_of_revision(revision).ok()??);
     Some(PathLock::covering(paths.iter().map(ConfigPath::as_str)))
+}
+
+/// What an undo of this job would change. It is empty if the caller's permits do not cover that.
+fn own_leaves(run: &Run, record: &JobRecord) -> Vec<ConfigPath> {
+    let mut paths = changed_leaves(&undoable_changes(record));
+    paths.retain(|at| jobs_needed_to_undo(at.section()).is_some());
+    let own = permitted_paths(run, "config_undo");
+    if own.is_some_and(|own| !paths.iter().all(|at| at.is_within(&own))) {
+        Vec::new()
+    } else {
+        paths
+    }
+}
+
+fn nothing_to_undo(run: &Run, revision: u64, left_out: &[String]) -> JobError {
+    let why = match left_out {
+        [] => "marks of secrets stay, and with --secrets=false secrets stay too".to_owned(),
+        lines => list_some(lines, 20),
+    };
+    let mut earlier = (1..revision).rev().take(SEARCHED_MAX);
+    let last = earlier.find(|earlier| {
+        let record = run.history().record_of_revision(*earlier).ok().flatten();
+        record.is_some_and(|it| !own_leaves(run, &it).is_empty())
+    });
+    let next = last.map(|it| format!(". The last change before it that can be undone is {it}"));
+    JobError::Failed(format!(
+        "an undo of revision {revision} restores nothing: {why}{}",
+        next.unwrap_or_default()
+    ))
 }
 
 async fn config_undo(run: Run) -> Result<Value, JobError> {
@@ -79,28 +106,17 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
         return Err(JobError::Failed(text));
     };
     let before = config::diff::config_before_changes(&after, &record.change, 0)?;
-    let mut paths = paths_to_revert(&record.change);
+    let changes = undoable_changes(&record);
+    let mut paths = paths_to_revert(&changes);
     // A definition's next apply brings its list of entries up to date.
     paths.retain(|at| at.section() != config::sections::DEFINITIONS);
     let permitted = permitted_paths(&run, "config_undo");
-    let is_outside = |own| !changed_leaves(&record.change).iter().all(|at| at.is_within(own));
+    let is_outside = |own| !changed_leaves(&changes).iter().all(|at| at.is_within(own));
     if permitted.as_ref().is_some_and(is_outside) {
         let text = format!("revision {revision} changed paths that your permit does not cover");
         return Err(JobError::Declined(text));
     }
-    let state = run.state();
-    let kept = state.kept_secrets.of_revision(revision, run.caller_and_time().now);
-    let kept = kept.cloned().unwrap_or_default();
-    let mut sealed = restored_secrets::for_undo(&run, (revision, &record), &paths, &kept);
-    let has_kept = kept.iter().any(|(path, secret)| sealed.get(path) != Some(secret));
-    if args.secrets {
-        sealed.extend(kept);
-    } else if has_kept {
-        run.warn(format!(
-            "revision {revision} has replaced or deleted a secret. To bring that back too, run: \
-             tiebeam config undo {revision} --secrets"
-        ));
-    }
+    let sealed = restored_secrets::for_undo(&run, (revision, &record), &paths);
     let mut undo = Undo { run: &run, sealed, has_secrets: args.secrets, left_out: Vec::new() };
     for at in paths {
         let Some(jobs) = jobs_needed_to_undo(at.section()) else {
@@ -114,14 +130,17 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
         }
         let [old, new, now] =
             [&before, &after, &run.state().config].map(|it| it.redacted_value(&at));
-        if let Some(old) = old.as_ref().filter(|_| args.secrets && at.section() == "app") {
-            restored_secrets::check_complete(&run, &at, old, &undo.sealed)?;
+        if let Some(old) = old.as_ref().filter(|_| args.secrets) {
+            restored_secrets::add_kept(&run, revision, (&at, old), &mut undo.sealed)?;
         }
         undo.revert(&at, [old.as_ref(), new.as_ref(), now.as_ref()])?;
     }
     let left_out = undo.left_out;
     if args.strict && !left_out.is_empty() {
         return Err(JobError::Failed(format!("nothing was changed: {}", left_out.join("; "))));
+    }
+    if run.config_changes().is_empty() {
+        return Err(nothing_to_undo(&run, revision, &left_out));
     }
     if record.change.iter().any(|change| change.path.starts_with(templates::SECTION)) {
         let restored = with_config(&run.state(), run.config());
@@ -130,7 +149,7 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
         }
     }
     retract_files(&run, revision);
-    rollback_writes::finish_rollback(&run, revision - 1, left_out)
+    rollback_writes::finish_rollback(&run, left_out)
 }
 
 /// The members of a map below `app`. In other sections, and as a secret, a map is one value.
@@ -142,7 +161,7 @@ struct Undo<'a> {
     run: &'a Run,
     /// The secrets that can be put back.
     sealed: SealedByPath,
-    /// Whether the caller has asked for the replaced secrets too.
+    /// Whether the replaced secrets return too.
     has_secrets: bool,
     left_out: Vec<String>,
 }
@@ -152,17 +171,22 @@ impl Undo<'_> {
     /// so it is then reverted key by key.
     fn revert(&mut self, at: &ConfigPath, sides: [Option<&Value>; 3]) -> Result<(), JobError> {
         let ([old, new, now], run) = (sides, self.run);
-        // An undo with secrets often follows a plain one, which has restored the other values.
-        if self.has_secrets && are_equivalent(now, old) && !are_equivalent(now, new) {
-            run.depend_on(at);
-            return Ok(());
-        }
         let filled = old.map(|old| restored_secrets::fill_in(at, old, &self.sealed));
         // If a deleted secret does not come back, a new one in its place is no obstacle.
         let is_set_anew = new.is_none()
             && [filled.as_ref(), now].iter().all(|it| it.is_some_and(is_hidden_secret));
-        if is_set_anew || are_equivalent(now, new) {
-            rollback_writes::restore_config_path(run, at, filled.as_ref(), &mut self.left_out)?;
+        // A later mark changes a schema's text, and stays.
+        let rules = |schema| secret_marks::rules(secret_marks::parse(schema).as_ref());
+        let has_same_rules =
+            at.section() == "schemas" && at.depth() == 2 && rules(now) == rules(new);
+        if is_set_anew || has_same_rules || are_equivalent(now, new) {
+            let restored = (at, filled.as_ref());
+            rollback_writes::restore_config_path(
+                run,
+                restored,
+                self.has_secrets,
+                &mut self.left_out,
+            )?;
             if let Some(old) = old
                 && at.section() == "app"
             {
@@ -170,13 +194,7 @@ impl Undo<'_> {
             }
             return Ok(());
         }
-        // A plain undo has brought back the other keys of a map that a single value had replaced.
-        let is_rest_back = |old: &&Value| {
-            let secrets = hidden_secrets(at.clone(), old).into_iter().map(|(path, _)| path);
-            let rest = without_secrets(old, at, &Vec::from_iter(secrets));
-            self.has_secrets && members(at, new).is_none() && are_equivalent(now, Some(&rest))
-        };
-        match members(at, old.xor(new).or(old.filter(is_rest_back))) {
+        match members(at, old.xor(new)) {
             Some(changed) if members(at, now).is_some() || now.is_none() && !changed.is_empty() => {
                 let mut names = changed.keys();
                 names.try_for_each(|name| {
@@ -228,10 +246,11 @@ fn jobs_needed_to_undo(section: &str) -> Option<&'static [&'static str]> {
 /// change within a user or template reverts all of it, and a change to the certificate or its
 /// key reverts the whole `ssl` section.
 pub(super) fn paths_to_revert(changes: &[Change]) -> Vec<ConfigPath> {
-    // The first template appears in the diff as the addition of its whole section.
+    // The first template or schema appears in the diff as the addition of its whole section.
     let changed = changes.iter().flat_map(|change| {
         let content = change.value.as_ref().or(change.old.as_ref());
-        config::diff::paths_by_entry(change, templates::SECTION, content)
+        let section = if change.path == "schemas" { "schemas" } else { templates::SECTION };
+        config::diff::paths_by_entry(change, section, content)
     });
     let revert_unit = |at: ConfigPath| -> ConfigPath {
         let names: Vec<_> = at.segments().collect();

@@ -21,5 +21,4 @@ pub mod old_secrets;
 mod restored_secrets;
 mod rollback_rules;
 mod rollback_writes;
-mod secret_marks;
 pub mod settings_list;

@@ -2,11 +2,10 @@
 //! now.
 
 use crate::Run;
-use crate::shared::app_config_writes::{paths_marked_by, secret_paths, value_at};
+use crate::shared::app_config_writes::{secret_paths, value_at};
 use crate::shared::config_path_permits::revealable_paths;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use tiebeam_core::config::schema_index::overlapping_schemas;
 use tiebeam_core::saved_plans::is_redacted_secret;
 use tiebeam_core::{ConfigPath, ConfigTree};
 use tiebeam_proto::record::Change;
@@ -14,8 +13,8 @@ use tiebeam_proto::record::Change;
 /// Whether `config_get` withholds a part of this value from some callers. Otherwise all who may
 /// read `at` get the same answer.
 pub fn has_withheld_part(config: &ConfigTree, at: &ConfigPath, value: &Value) -> bool {
-    let secrets = paths_marked_by(&overlapping_schemas(config, at), at, value);
-    secrets.iter().filter_map(|it| value_at(value, at, it)).any(|part| !is_redacted_secret(&part))
+    let secrets = secret_paths(config, at, value);
+    secrets.iter().filter_map(|it| value_at(value, at, it)).any(|part| !is_redacted_secret(part))
 }
 
 pub(super) struct Redactor<'a> {
@@ -37,7 +36,7 @@ impl<'a> Redactor<'a> {
         if at.is_within(&self.open) {
             return;
         }
-        for secret in secret_paths(self.run, at, value) {
+        for secret in secret_paths(&self.run.config(), at, value) {
             let mut names = secret.segments().skip(at.depth());
             if let Some(part) = names.try_fold(&mut *value, |map, name| map.get_mut(&*name))
                 && !is_redacted_secret(part)

@@ -1,21 +1,33 @@
 //! Finds the ciphertexts for the secrets of an old value, of which the history has only hashes.
 
 use crate::framework::error::list_some;
-use crate::shared::app_config_writes::secret_paths;
+use crate::shared::app_config_writes::value_at;
 use crate::shared::config_path_permits::permitted_paths;
-use crate::shared::secret_warnings::marking_advice;
 use crate::{JobError, Run};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
-use tiebeam_core::ConfigPath;
 use tiebeam_core::config::tree::{ConfigTree, sealed_ciphertext, sealed_secret_digest};
 use tiebeam_core::kept_secrets::{SealedByPath, hidden_secrets, sealed_secrets};
+use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::record::JobRecord;
+
+const KEEP_PRESENT: &str =
+    "With --secrets=false, the other values return and the present secrets stay";
 
 fn present_at(run: &Run, at: &ConfigPath) -> SealedByPath {
     let state = run.state();
     let value = state.config.redacted_value(at).filter(|_| at.section() == "app");
     value.map(|it| sealed_secrets(&state.config, at.clone(), &it)).unwrap_or_default()
+}
+
+/// The secrets that this revision and the later ones have taken away, by path and hash.
+fn kept_since<'a>(
+    run: &Run,
+    state: &'a State,
+    revision: u64,
+) -> BTreeMap<(&'a str, &'a str), &'a Value> {
+    let kept = state.kept_secrets.since(revision, run.caller_and_time().now);
+    kept.filter_map(|(path, it)| Some(((&**path, sealed_secret_digest(it)?), it))).collect()
 }
 
 /// Gives each secret the old path that had its hash. A hash with several paths has been copied.
@@ -46,29 +58,34 @@ pub(super) fn for_rollback(run: &Run, at: &ConfigPath, old: &ConfigTree) -> Seal
     present
 }
 
-/// The secrets that an undo can put back although it does not ask for the kept ones, by their old
-/// paths: those that the revision has left in place, or has only moved among `paths`.
+/// The secrets that an undo can put back without the kept ones, by their old paths: those that the
+/// revision has left in place, or has only moved among `paths`.
 pub(super) fn for_undo(
     run: &Run,
     (revision, record): (u64, &JobRecord),
     paths: &[ConfigPath],
-    kept: &SealedByPath,
 ) -> SealedByPath {
     let mut present: SealedByPath = paths.iter().flat_map(|at| present_at(run, at)).collect();
     let texts = BTreeSet::from_iter(present.values().filter_map(sealed_ciphertext));
-    let mut moved = kept.clone();
-    moved.retain(|_, secret| sealed_ciphertext(secret).is_some_and(|it| texts.contains(it)));
-    // A secret that the revision has put somewhere came from another of its paths, unless it came
-    // from the kept ones. So a move can be undone also when nothing is kept any more.
+    let old = record.change.iter().filter_map(|change| {
+        Some(hidden_secrets(ConfigPath::from_unchecked(&change.path), change.old.as_ref()?))
+    });
+    let old = Vec::from_iter(old.flatten());
+    let state = run.state();
+    let kept = kept_since(run, &state, revision);
+    let elsewhere = |(path, digest): &(ConfigPath, &str)| {
+        let secret = *kept.get(&(path.as_str(), *digest))?;
+        texts.contains(sealed_ciphertext(secret)?).then(|| (path.to_string(), secret.clone()))
+    };
+    let mut moved: SealedByPath = old.iter().filter_map(elsewhere).collect();
+    // A secret that the revision has put somewhere and taken from elsewhere was moved. So a move
+    // can be undone and redone also when nothing is kept any more.
     if record.parameters.get("secrets") != Some(&Value::Bool(true)) {
-        let config = &run.state().config;
+        let config = &state.config;
         let mut placed = present.clone();
         placed
             .retain(|at, _| config.revision_at(&ConfigPath::from_unchecked(at)) == Some(revision));
-        let old = record.change.iter().filter_map(|change| {
-            Some(hidden_secrets(ConfigPath::from_unchecked(&change.path), change.old.as_ref()?))
-        });
-        moved.extend(at_old_paths(&placed, old.flatten().collect()));
+        moved.extend(at_old_paths(&placed, old));
     }
     present.extend(moved);
     present
@@ -91,50 +108,45 @@ pub(super) fn fill_in(at: &ConfigPath, old: &Value, sealed: &SealedByPath) -> Va
     filled
 }
 
-/// Checks that the caller can and may bring back every secret of `old`.
-pub(super) fn check_complete(
+/// Adds to `sealed` the other secrets of `old`, from those that `revision` or a later one has taken
+/// away. Fails unless the caller can and may bring back each.
+pub(super) fn add_kept(
     run: &Run,
-    at: &ConfigPath,
-    old: &Value,
-    sealed: &SealedByPath,
+    revision: u64,
+    (at, old): (&ConfigPath, &Value),
+    sealed: &mut SealedByPath,
 ) -> Result<(), JobError> {
+    let state = run.state();
+    let mut wanted = hidden_secrets(at.clone(), old);
+    // A hash that was stored as a value is no secret.
+    let is_there =
+        |path: &ConfigPath| state.config.redacted_value(path).as_ref() == value_at(old, at, path);
+    wanted.retain(|(path, digest)| find(sealed, path, digest).is_none() && !is_there(path));
+    if wanted.is_empty() || at.section() != "app" {
+        return Ok(());
+    }
+    let kept = kept_since(run, &state, revision);
     let settable = permitted_paths(run, "config_set");
-    for (path, digest) in hidden_secrets(at.clone(), old) {
+    let mut missing = Vec::new();
+    for (path, digest) in &wanted {
         if settable.as_ref().is_some_and(|own| !path.is_within(own)) {
             return Err(JobError::Declined(format!(
-                "to bring back the secret at {path}, your permit must also allow config_set there"
+                "to bring back the secret at {path}, your permit must also allow config_set there. \
+                 {KEEP_PRESENT}"
             )));
         }
-        if find(sealed, &path, digest).is_none() {
-            return Err(JobError::Failed(format!(
-                "the old secret of {path} is not kept any more, so nothing was changed. Undo \
-                 without `secrets`, and set it again"
-            )));
+        match kept.get(&(path.as_str(), *digest)) {
+            Some(secret) => drop(sealed.insert(path.to_string(), Value::clone(secret))),
+            None => missing.push(path),
         }
     }
-    Ok(())
-}
-
-/// Warns of the secrets that this job puts at a path whose mark has been removed since.
-pub(super) fn warn_of_missing_marks(run: &Run) {
-    let config = run.config();
-    let mut unmarked = Vec::new();
-    for change in run.config_changes() {
-        let at = ConfigPath::from_unchecked(&change.path);
-        let Some(value) = change.value.as_ref().filter(|_| at.section() == "app") else { continue };
-        let placed = sealed_secrets(&config, at.clone(), value).into_keys();
-        let marked = BTreeSet::from_iter(secret_paths(run, &at, value));
-        let placed = placed.map(|path| ConfigPath::from_unchecked(&path));
-        unmarked.extend(placed.filter(|path| !marked.contains(path)));
+    if missing.is_empty() {
+        return Ok(());
     }
-    if !unmarked.is_empty() {
-        run.warn(format!(
-            "no schema marks this secret any more, so its next value would be stored in clear: \
-             {}. Before you change it, {}",
-            list_some(&unmarked, 20),
-            marking_advice(&unmarked)
-        ));
-    }
+    Err(JobError::Failed(format!(
+        "nothing was changed, because this old secret is not kept any more: {}. {KEEP_PRESENT}",
+        list_some(&missing, 20)
+    )))
 }
 
 /// Warns of the secrets that this job puts at a path, and that an older cluster key encrypts.

@@ -1,5 +1,5 @@
-//! Decides which values of an old revision a rollback may restore. Secrets and revoked logins are
-//! not restored.
+//! Decides which values of an old revision a rollback may restore. Revoked logins are not
+//! restored, and neither are the secrets of other sections than `app`.
 //!
 //! These pure functions compute the restored value from the old value (`then`) and the current one
 //! (`now`). Everything that is not restored is reported in `left_out`, for the job's warnings.

@@ -6,14 +6,15 @@
 
 use crate::configuration::config_schema_set::plaintext_secret_paths;
 use crate::configuration::rollback_rules;
-use crate::framework::error::list_some;
 use crate::shared::app_config_writes::{secret_paths, value_at, without_secrets};
+use crate::shared::secret_marks::{self, Removal, with_marks};
 use crate::{JobError, Run};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use tiebeam_core::ConfigPath;
 use tiebeam_core::config::path::path;
 use tiebeam_core::config::schema_index::affected_schemas;
+use tiebeam_core::config::transaction;
 use tiebeam_core::config::tree::sealed_secret_digest;
 use tiebeam_core::job::declaration::Params;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
@@ -30,26 +31,12 @@ pub(crate) fn missing_rights_reason(run: &Run, jobs: &[&str]) -> Option<String> 
 }
 
 /// The last step of rollback and undo: check for plaintext secrets, warn about skipped paths, and
-/// return the diff. `revision` has the old values.
-pub(crate) fn finish_rollback(
-    run: &Run,
-    revision: u64,
-    left_out: Vec<String>,
-) -> Result<Value, JobError> {
+/// return the diff.
+pub(crate) fn finish_rollback(run: &Run, left_out: Vec<String>) -> Result<Value, JobError> {
     run.use_undo_reserve();
     run.check_size()?;
     refuse_plaintext_secrets(run)?;
-    if !left_out.is_empty()
-        && let Err(JobError::Declined(why)) = run.validate_writes()
-    {
-        return Err(JobError::Declined(format!(
-            "{why}. Left out: {}. To restore a value that needs a secret, print it with `tiebeam \
-             config get PATH --revision {revision}`, fill in the secret, and import that",
-            list_some(&left_out, 20)
-        )));
-    }
     super::restored_secrets::warn_of_old_keys(run);
-    super::restored_secrets::warn_of_missing_marks(run);
     left_out.into_iter().for_each(|line| run.warn(format!("left out: {line}")));
     Ok(json!(run.config_changes()))
 }
@@ -76,11 +63,12 @@ fn refuse_plaintext_secrets(run: &Run) -> Result<(), JobError> {
 }
 
 /// Restores the config path `at`, which is a section or a path within a section, to the value
-/// `old`. Values that are not restored are reported in `left_out`.
+/// `old`. Values that are not restored are reported in `left_out`. Without `has_secrets`, the
+/// secrets below `app` stay as they are.
 pub(crate) fn restore_config_path(
     run: &Run,
-    at: &ConfigPath,
-    old: Option<&Value>,
+    (at, old): (&ConfigPath, Option<&Value>),
+    has_secrets: bool,
     left_out: &mut Vec<String>,
 ) -> Result<(), JobError> {
     let now = run.get_config(at).and(run.config().get(at).map(|node| node.to_sealed_value()));
@@ -90,14 +78,23 @@ pub(crate) fn restore_config_path(
         "ssl" if at.depth() == 1 => {
             rollback_rules::ssl_section_after_rollback(at, old, now, left_out)
         }
+        "schemas" => return restore_schemas(run, at, old, now),
+        "app" if has_secrets => return restore_values(run, at, old.cloned(), now),
         "app" => {
-            let restored = rollback_rules::value_after_rollback(at, old, now, left_out);
-            let restored =
-                restored.and_then(|value| strip_newly_secret_fields(run, at, value, left_out));
-            if at.depth() == 1 { restored.or_else(|| Some(json!({}))) } else { restored }
+            let restored = rollback_rules::value_after_rollback(at, old, now, &mut Vec::new());
+            return restore_values(run, at, restored, now);
         }
         _ => rollback_rules::value_after_rollback(at, old, now, left_out),
     };
+    replace(run, at, restored, now)
+}
+
+fn replace(
+    run: &Run,
+    at: &ConfigPath,
+    restored: Option<Value>,
+    now: Option<&Value>,
+) -> Result<(), JobError> {
     match restored {
         Some(value) if now != Some(&value) => run.set_config(at, value),
         None if now.is_some() => run.remove_config(at),
@@ -105,23 +102,54 @@ pub(crate) fn restore_config_path(
     }
 }
 
-/// Removes the fields that were plaintext in the old revision and that a current schema marks as
-/// secret.
-fn strip_newly_secret_fields(
+/// Encrypts each value that was in clear then, and whose path is a secret now.
+fn restore_values(
     run: &Run,
     at: &ConfigPath,
-    value: Value,
-    left_out: &mut Vec<String>,
-) -> Option<Value> {
-    let mut places = secret_paths(run, at, &value);
-    places.retain(|place| {
-        value_at(&value, at, place).is_some_and(|part| sealed_secret_digest(&part).is_none())
+    old: Option<Value>,
+    now: Option<&Value>,
+) -> Result<(), JobError> {
+    let Some(old) = old.or_else(|| (at.depth() == 1).then(|| json!({}))) else {
+        return replace(run, at, None, now);
+    };
+    let mut places = secret_paths(&run.config(), at, &old);
+    let part = |place: &ConfigPath| value_at(&old, at, place).filter(|_| at.covers(place));
+    places.retain(|place| part(place).is_some_and(|it| sealed_secret_digest(it).is_none()));
+    replace(run, at, Some(without_secrets(&old, at, &places)), now)?;
+    places.iter().try_for_each(|place| {
+        let part = part(place).unwrap_or_default();
+        if transaction::contains_secret_marker(part) {
+            return Err(JobError::Failed(format!("{place} is one secret now: set it as a whole")));
+        }
+        run.set_secret(place, part)
+    })
+}
+
+/// The entries of a section that has `value` at `at`.
+fn entries(at: &ConfigPath, value: Option<&Value>) -> Map<String, Value> {
+    match (at.segments().nth(1), value) {
+        (Some(name), Some(value)) => [(name.into_owned(), value.clone())].into_iter().collect(),
+        (None, Some(Value::Object(all))) => all.clone(),
+        _ => Map::new(),
+    }
+}
+
+/// An old schema returns with the marks of now.
+fn restore_schemas(
+    run: &Run,
+    at: &ConfigPath,
+    then: Option<&Value>,
+    now: Option<&Value>,
+) -> Result<(), JobError> {
+    let [then, now] = [then, now].map(|it| entries(at, it));
+    let differing = then.keys().chain(now.keys()).filter(|name| then.get(*name) != now.get(*name));
+    let restored = differing.map(|name| {
+        let (covered, old) =
+            (ConfigPath::from_unchecked(name), secret_marks::parse(then.get(name)));
+        let schema = with_marks(&run.state().config, &covered, old, Removal::Ignored);
+        (covered, schema)
     });
-    let lines =
-        places.iter().map(|place| format!("{place}: is marked as secret now; set it again"));
-    left_out.extend(lines);
-    let is_all_secret = places.iter().any(|place| place.covers(at));
-    (!is_all_secret).then(|| without_secrets(&value, at, &places))
+    secret_marks::write(run, &restored.collect())
 }
 
 fn restore_users(
@@ -131,15 +159,7 @@ fn restore_users(
     now: Option<&Value>,
     left_out: &mut Vec<String>,
 ) -> Result<(), JobError> {
-    let named = |value: Option<&Value>| -> Map<String, Value> {
-        match (at.segments().nth(1), value) {
-            (Some(name), Some(value)) => [(name.into_owned(), value.clone())].into_iter().collect(),
-            (None, Some(Value::Object(users))) => users.clone(),
-            _ => Map::new(),
-        }
-    };
-    let mut then = named(then);
-    let mut now = named(now);
+    let [mut then, mut now] = [then, now].map(|it| entries(at, it));
     let external = then.iter().chain(&now).filter(|(_, user)| user.get("source").is_some());
     for name in BTreeSet::from_iter(external.map(|(name, _)| name.clone())) {
         if then.remove(&name) != now.remove(&name) {

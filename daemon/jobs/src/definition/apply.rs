@@ -51,7 +51,7 @@ impl<'a> Apply<'a> {
                 Section::Users.label(self.run.caller())
             )));
         }
-        values::set_all(self).await?;
+        values::set_all(self)?;
         let names = |entries: &[Entry<'_>]| entries.iter().map(|it| it.name.clone()).collect();
         let mut listed =
             Listed::from_iter(self.definition.sections.iter().map(|(it, all)| (*it, names(all))));

@@ -181,7 +181,11 @@ pub(super) fn problem(why: impl Into<String>) -> RpcError {
 }
 
 pub(super) fn refusal(label: &str, error: RpcError) -> RpcError {
-    RpcError { hint: error.hint, ..problem(format!("{label}: {}", error.message)) }
+    RpcError {
+        hint: error.hint,
+        paths: error.paths,
+        ..problem(format!("{label}: {}", error.message))
+    }
 }
 
 pub(super) fn check_name(name: Option<&str>) -> Result<&str, RpcError> {

@@ -6,7 +6,8 @@ use super::document::{Entry, Section};
 use super::{export, secrets};
 use crate::feeds::feed_config::NotificationFeedFilter;
 use crate::schedules::schedule_config::{all_schedules, give_to_caller};
-use crate::shared::leavers;
+use crate::shared::app_config_writes::given_values;
+use crate::shared::{leavers, secret_answers};
 use crate::templates::template_set::parse_template;
 use crate::{JobError, Run};
 use serde::Deserialize;
@@ -43,7 +44,7 @@ pub(super) fn check_fields(entry: &Entry<'_>) -> Result<(), RpcError> {
     }
 }
 
-/// Refuses a parameter that a schedule's job does not have.
+/// Refuses a parameter that a schedule's job does not have, and a likely secret among its values.
 pub(super) fn check_scheduled_params(state: &State, entry: &Entry<'_>) -> Result<(), RpcError> {
     let name = entry.fields["job"].as_str().filter(|_| entry.section == Section::Schedules);
     let Some(job) = name.and_then(|name| crate::find_available_job(state, name)) else {
@@ -51,9 +52,19 @@ pub(super) fn check_scheduled_params(state: &State, entry: &Entry<'_>) -> Result
     };
     let mut given = entry.fields["params"].as_object().into_iter().flat_map(|it| it.keys());
     let known = job.declaration.params.iter().map(|param| param.name);
-    match given.find(|name| job.declaration.find_param(name).is_none()) {
-        Some(name) => Err(RpcError::no_such("params", "parameter", name, known)),
-        None => Ok(()),
+    if let Some(name) = given.find(|name| job.declaration.find_param(name).is_none()) {
+        return Err(RpcError::no_such("params", "parameter", name, known));
+    }
+    let mut in_clear = entry.fields["params"].as_object().cloned().unwrap_or_default();
+    in_clear.retain(|_, value| !secrets::references(value).contains_key(&ConfigPath::root()));
+    match job.declaration.name {
+        "config_set" | "config_merge" | "config_change" if !given_values(&in_clear).is_empty() => {
+            secret_answers::check_values(state, &in_clear)
+        }
+        "cluster_apply" | "cluster_diff" if in_clear.contains_key("definition") => {
+            super::check_call(state, &in_clear).map(drop)
+        }
+        _ => Ok(()),
     }
 }
 

@@ -126,7 +126,7 @@ fn check_call<'a>(state: &State, params: &'a Params) -> Result<Definition<'a>, R
     for entry in definition.all_entries() {
         secrets::check_places(&preview, &definition, entry).map_err(|it| entry.refusal(it))?;
         entries::check_fields(entry).map_err(|it| entry.refusal(it))?;
-        entries::check_scheduled_params(state, entry).map_err(|it| entry.refusal(it))?;
+        entries::check_scheduled_params(&preview, entry).map_err(|it| entry.refusal(it))?;
     }
     values::check_no_overlap(&definition)?;
     devices::expand(&definition)?;

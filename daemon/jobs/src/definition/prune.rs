@@ -1,5 +1,5 @@
-//! Removes what a definition no longer lists, and says what stays. Devices and permits have their
-//! own removal.
+//! Removes what a definition no longer lists, and says what stays. Devices, permits and schemas
+//! have their own removal.
 
 use super::apply::Apply;
 use super::document::{Entry, Section};
@@ -41,9 +41,9 @@ pub(super) fn select<'a>(
 /// Removals come first, so that a new entry can take an old one's id or files. A reference to a
 /// removed entry fails where it is checked.
 pub(super) fn remove_entries(apply: &Apply<'_>) -> Result<(), JobError> {
-    use Section::{Feeds, Groups, Schedules, Schemas, Templates, Users};
+    use Section::{Feeds, Groups, Schedules, Templates, Users};
     let run = apply.run;
-    for section in [Users, Groups, Schemas, Templates, Feeds, Schedules] {
+    for section in [Users, Groups, Templates, Feeds, Schedules] {
         let listed = apply.definition.entries(section).iter().map(|entry| &entry.name);
         for name in apply.unlisted(section, listed) {
             run.remove_config(&section.stored_path(&name))?;

@@ -2,10 +2,10 @@
 
 use super::document::{Definition, Entry, Section, problem};
 use crate::Run;
-use crate::shared::app_config_writes::{paths_marked_by, value_at};
+use crate::shared::app_config_writes::{secret_paths, value_at};
+use crate::shared::secret_answers;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use tiebeam_core::config::schema_index::overlapping_schemas;
 use tiebeam_core::config::tree::{encode_sealed_secret, sealed_ciphertext};
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::RpcError;
@@ -124,7 +124,7 @@ fn secret_places(preview: &State, entry: &Entry<'_>) -> Result<Vec<ConfigPath>, 
         }
         Section::Values => {
             let at = entry.stored_path();
-            let marked = paths_marked_by(&overlapping_schemas(&preview.config, &at), &at, fields);
+            let marked = secret_paths(&preview.config, &at, fields);
             if let Some(above) = marked.iter().find(|it| it.depth() < at.depth()) {
                 return Err(problem(format!("{above} is one secret: give it as a whole")));
             }
@@ -164,8 +164,19 @@ pub(super) fn check_places(
         return Err(problem(format!("{} is no secret, so it cannot have `{KEY}`", field(at)))
             .hint("a schema marks a value as a secret with `secret: true`"));
     }
-    if entry.section != Section::Schemas && has_stray_key(&replace(entry.fields, |_, _| json!(0))) {
+    let in_clear = replace(entry.fields, |_, _| Value::Null);
+    if entry.section != Section::Schemas && has_stray_key(&in_clear) {
         return Err(problem(format!("`{KEY}` takes one name, alone in its map and in no list")));
+    }
+    if entry.section == Section::Values {
+        let values = [(entry.stored_path(), &in_clear)];
+        let suspects = secret_answers::suspects(&preview.config, &values);
+        secret_answers::refuse("definition", &suspects).map_err(|error| {
+            error.hint(
+                "under `schemas`, give its path `secret: true`, and write {$secret: NAME} in its \
+                 place. If it is no secret, give its path `secret: false`",
+            )
+        })?;
     }
     Ok(())
 }

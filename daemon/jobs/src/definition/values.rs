@@ -2,45 +2,57 @@
 
 use super::apply::Apply;
 use super::document::{Definition, Entry, Section, problem};
-use super::entries::write_if_changed;
 use super::ownership::Owners;
 use super::secrets;
 use crate::JobError;
-use crate::configuration::config_schema_set::plaintext_secret_paths;
+use crate::configuration::config_schema_set::{self, plaintext_secret_paths};
 use crate::shared::app_config_writes::{
     may_record, refuse_sealed_secret_key, without_secrets, write_value_sealing_secrets,
 };
+use crate::shared::secret_marks::{self, Schemas};
 use crate::shared::template_changes::with_config;
+use crate::shared::wildcards;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use tiebeam_core::config::path::path;
 use tiebeam_core::config::schema_index::overlapping_schemas;
 use tiebeam_core::config::tree::sealed_secret_digest;
 use tiebeam_core::config::validation::check_schema_limits;
+use tiebeam_core::job::call_validation::check_params;
 use tiebeam_core::job::path_lock::PathLock;
-use tiebeam_core::{ConfigPath, State};
+use tiebeam_core::{ConfigPath, ConfigTree, State};
 use tiebeam_proto::RpcError;
 
 pub(super) fn below(at: &ConfigPath, within: &ConfigPath) -> ConfigPath {
     within.segments().fold(at.clone(), |path, name| path.child(&name))
 }
 
+/// The definition's schemas with the marks that they inherit, and what stays of the `pruned` ones.
+fn wanted_schemas(config: &ConfigTree, definition: &Definition<'_>, pruned: &[String]) -> Schemas {
+    let pruned = pruned.iter().map(|name| (name, None));
+    let listed = definition.entries(Section::Schemas).iter();
+    let all = pruned.chain(listed.map(|entry| (&entry.name, Some(entry.fields.clone()))));
+    let all = all.map(|(name, schema)| (ConfigPath::from_unchecked(name), schema));
+    secret_marks::replacing(config, all.collect())
+}
+
 /// State with the definition's schemas, which decide what is a secret.
 pub(super) fn preview(state: &State, definition: &Definition<'_>) -> State {
-    let mut config = state.config.clone();
+    let mut pruned = Vec::new();
     if definition.prunes(Section::Schemas) {
         let owners = Owners::read(&state.config, definition.name, Section::Schemas);
-        for (name, _) in state.config.children(&["schemas"]) {
-            let is_own = definition.name.is_none() || owners.own.contains_key(&**name);
-            if is_own && owners.obstacle(name).is_none() {
-                config =
-                    config.without_path(&Section::Schemas.stored_path(name), 0).unwrap_or(config);
-            }
-        }
+        let names = state.config.children(&["schemas"]).map(|(name, _)| name.to_string());
+        let is_own = |name: &String| definition.name.is_none() || owners.own.contains_key(&**name);
+        pruned.extend(names.filter(|name| is_own(name) && owners.obstacle(name).is_none()));
     }
-    for entry in definition.entries(Section::Schemas) {
-        let text = json!(entry.fields.to_string());
-        config = config.set(&entry.stored_path(), &text, 0).unwrap_or(config);
+    let mut config = state.config.clone();
+    for (covered, schema) in wanted_schemas(&state.config, definition, &pruned) {
+        let at = Section::Schemas.stored_path(covered.as_str());
+        let changed = match schema {
+            Some(schema) => config.set(&at, &json!(schema.to_string()), 0),
+            None => config.without_path(&at, 0),
+        };
+        config = changed.unwrap_or(config);
     }
     with_config(state, config)
 }
@@ -84,22 +96,30 @@ pub(super) fn check_no_overlap(definition: &Definition<'_>) -> Result<(), RpcErr
     Ok(())
 }
 
-pub(super) async fn set_all(apply: &Apply<'_>) -> Result<(), JobError> {
+pub(super) fn set_all(apply: &Apply<'_>) -> Result<(), JobError> {
+    let (stored, entries) = (&apply.run.state().config, apply.definition.entries(Section::Schemas));
+    let pruned = apply.unlisted(Section::Schemas, entries.iter().map(|entry| &entry.name));
+    let schemas = wanted_schemas(stored, apply.definition, &pruned);
     let mut changed = Vec::new();
-    for entry in apply.definition.entries(Section::Schemas) {
-        if apply.exported(entry) != Some(entry.fields) {
-            set_schema(apply, entry).await.map_err(|error| entry.failure(error))?;
-            changed.push(entry);
+    for entry in entries {
+        let covered = ConfigPath::from_unchecked(&entry.name);
+        let schema = schemas[&covered].as_ref().unwrap_or(entry.fields);
+        if apply.exported(entry) != Some(schema) {
+            check_schema(entry, &covered).map_err(|error| entry.failure(error))?;
+            changed.push((entry, covered, schema));
         }
     }
+    secret_marks::write(apply.run, &schemas)?;
     for entry in apply.definition.entries(Section::Values) {
         set_value(apply, entry)?;
     }
-    for entry in changed {
-        let covered = ConfigPath::from_unchecked(&entry.name);
+    for (entry, covered, schema) in changed {
         apply.run.depend_on(&covered);
-        if let Some(at) = plaintext_secret_paths(&apply.run.config(), &covered, entry.fields).pop()
-        {
+        if secret_marks::stored_at(stored, &covered).is_none() {
+            wildcards::refuse(&apply.run.config(), "path", &entry.name)
+                .map_err(|error| entry.failure(error))?;
+        }
+        if let Some(at) = plaintext_secret_paths(&apply.run.config(), &covered, schema).pop() {
             return Err(entry.failure(clear_value_error(&at)));
         }
     }
@@ -113,14 +133,9 @@ fn clear_value_error(at: &ConfigPath) -> JobError {
     ))
 }
 
-async fn set_schema(apply: &Apply<'_>, entry: &Entry<'_>) -> Result<(), JobError> {
-    let mut state = apply.staged();
-    state.config = state.config.without_path(&path(&["app"]), state.revision + 1)?;
-    let params = entry.params(entry.fields.clone());
-    let label = entry.label();
-    let (config, _) = apply.call(entry.section.job(), &label, &params, state).await?;
-    let at = entry.stored_path();
-    write_if_changed(apply.run, &at, config.redacted_value(&at).unwrap_or_default())
+fn check_schema(entry: &Entry<'_>, covered: &ConfigPath) -> Result<(), JobError> {
+    check_params(&config_schema_set::JOB.declaration, &entry.params(entry.fields.clone()))?;
+    config_schema_set::check_schema(covered, entry.fields)
 }
 
 fn set_value(apply: &Apply<'_>, entry: &Entry<'_>) -> Result<(), JobError> {

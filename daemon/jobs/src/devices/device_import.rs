@@ -13,6 +13,7 @@ use tiebeam_devices::inventory::{
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::selector::{Resolver, json_array_strings};
 use tiebeam_proto::RpcError;
+use tiebeam_proto::likely_secrets::has_private_key;
 
 params! { struct Args<'a> {
     /// ansible, clustershell, csv, genders, hosts, pdsh, slurm or yaml (default: detected
@@ -48,6 +49,10 @@ pub(crate) static JOB: Job = Job {
         // its parameters.
         extra_secrets: |_, params| {
             if inventory::may_hold_secret(Args::read(params).text) { vec!["text"] } else { vec![] }
+        },
+        precheck: |params| match has_private_key(Args::read(params).text) {
+            true => Err(crate::shared::authority::private_key_error("text")),
+            false => Ok(()),
         },
         state_check: |state, _, params| registry_edit::check_edit(state, params, import_devices),
         ..registry_edit::DECLARATION

@@ -5,6 +5,7 @@ use super::permit_list::permit_to_json;
 use super::shared_params::{self, DEVICES};
 use crate::framework::params::{Strings, params};
 use crate::shared::config_path_permits::{self, DEFINITION_JOBS, TEAM_JOBS};
+use crate::shared::wildcards;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::access::permits::Permit;
@@ -76,7 +77,7 @@ const MAY_HELP: &str = "for devices: device_status, device_reboot[/maintenance o
 
 /// Validates the parameters of a permit that covers config paths instead of devices, and adds
 /// `paths` and `reveal` to `permit`.
-fn parse_path_permit(params: &Params, permit: Permit) -> Result<Permit, RpcError> {
+fn parse_path_permit(state: &State, params: &Params, permit: Permit) -> Result<Permit, RpcError> {
     let args = Args::read(params);
     if let Some(name) = args.devices.and(Some("devices")).or(args.uses.and(Some("uses"))) {
         return Err(RpcError::invalid(name, "a permit for `paths` does not have it"));
@@ -96,6 +97,7 @@ fn parse_path_permit(params: &Params, permit: Permit) -> Result<Permit, RpcError
     let given = args.paths.unwrap_or_default().to_vec();
     let paths = given.iter().map(parse).collect::<Option<Vec<_>>>().filter(|all| !all.is_empty());
     let paths = paths.ok_or_else(|| RpcError::invalid("paths", "give paths such as app/web"))?;
+    paths.iter().try_for_each(|path| wildcards::refuse(&state.config, "paths", path))?;
     if permit.may.iter().any(|may| DEFINITION_JOBS.contains(&may.as_str()))
         && !paths.iter().any(|path| path == "app")
     {
@@ -126,7 +128,7 @@ fn parse_permit(state: &State, caller: Caller<'_>, params: &Params) -> Result<Pe
         return Err(RpcError::invalid("to", "name a user, or group:g; see user_list, group_list"));
     }
     if args.paths.is_some() {
-        return parse_path_permit(params, permit);
+        return parse_path_permit(state, params, permit);
     }
     if args.reveal {
         return Err(RpcError::invalid("reveal", "only a permit for `paths` has it"));

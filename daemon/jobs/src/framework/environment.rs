@@ -420,6 +420,8 @@ pub trait Secrets: Send + Sync {
     fn check_precomputed_hash(&self, hash: &str) -> Result<(), JobError>;
     /// Encrypts a secret value that will be stored at the given config path.
     fn seal(&self, place: &ConfigPath, value: &Value) -> Result<SealedSecret, JobError>;
+    /// Decrypts a secret of the configuration, to check it against a schema.
+    fn open(&self, sealed: &str) -> Result<Value, JobError>;
     /// Whether the ciphertext `sealed` contains `value`, under any key of the cluster.
     fn is_ciphertext_of(&self, sealed: &str, value: &Value) -> bool;
     /// Derives a secret from the cluster key, the job's nonce, `purpose` and `subject` (such as a

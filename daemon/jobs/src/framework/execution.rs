@@ -3,8 +3,8 @@
 
 use crate::shared::template_changes::preview::preview_rollouts;
 use crate::shared::{
-    approvals, config_path_permits, free_permits, freezes, leavers, plugin_job_execution,
-    secret_warnings, sign_on, token_rule,
+    approvals, config_path_permits, free_permits, freezes, leavers, plugin_job_execution, sign_on,
+    token_rule,
 };
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -43,12 +43,7 @@ pub async fn run_job_and_build_commit_plan(
             rollout = None;
         }
         let widens_permit = dry_run && !free_permits::widenings(&run).is_empty();
-        let exposure =
-            if dry_run && run.is_unrecorded { secret_warnings::exposure(&run) } else { None };
         let mut plan = run.into_plan(result, dry_run);
-        if let Some((key, preview)) = exposure.zip(plan.dry_run.as_mut()) {
-            preview[key] = true.into();
-        }
         if let Some(preview) = plan.dry_run.as_mut().filter(|_| widens_permit) {
             preview["widens_permit"] = true.into();
         }
@@ -97,18 +92,6 @@ pub(crate) fn review_changes(job: &Job, run: &Run) -> Result<(), JobError> {
     }
     if has_changed("app") {
         config_path_permits::check_size_limits(run, job.declaration.name)?;
-        secret_warnings::warn_of_unmarked_secrets(run);
-        if !is_revert() {
-            secret_warnings::warn_of_destroyed_secrets(run, job.declaration.name);
-        }
-    }
-    if has_changed("schemas") {
-        secret_warnings::warn_of_lost_marks(run);
-    }
-    for section in ["devices", "profiles", "feeds", "remote_volumes"] {
-        if has_changed(section) {
-            secret_warnings::warn_of_keys_in_authorities(run, section);
-        }
     }
     if has_changed("users") {
         leavers::warn_of_what_stops(run);

@@ -6,6 +6,7 @@
 //! value is written in two steps: first without its secret fields, then each secret in encrypted
 //! form. The list of writes therefore never contains a plaintext secret.
 
+use super::{change_paths, secret_answers, secret_marks};
 use crate::framework::params::params;
 use crate::{JobError, Run};
 use serde_json::{Value, json};
@@ -17,6 +18,7 @@ use tiebeam_core::config::tree::{SEALED, TreeError, sealed_secret_digest};
 use tiebeam_core::config::validation::has_secret_mark;
 use tiebeam_core::job::declaration::Params;
 use tiebeam_core::job::path_lock::PathLock;
+use tiebeam_core::kept_secrets::sealed_paths;
 use tiebeam_core::{ConfigPath, ConfigTree, State, config};
 use tiebeam_proto::limits::{CONFIG_LIMITS, VALUE_PATH_BYTES_MAX};
 use tiebeam_proto::{ErrorCode, RpcError};
@@ -51,20 +53,29 @@ pub(crate) fn check_app_path(params: &Params) -> Result<(), RpcError> {
         .hint(format!("use {jobs}")))
 }
 
-/// The names of the parameters to redact in the job's record. Returns `["value"]` if a schema marks
-/// any part of the value as secret.
-pub(crate) fn params_to_redact(state: &State, params: &Params) -> Vec<&'static str> {
+/// The values of a call of `config_set`, `config_merge` or `config_change`, with their paths.
+pub(crate) fn given_values(params: &Params) -> Vec<(ConfigPath, &Value)> {
     let args = SharedArgs::read(params);
-    let path = args.path.map(ConfigPath::parse);
-    let (Some(Ok(path)), Some(value)) = (path, args.value) else { return Vec::new() };
-    let locks = || path_param_write_lock(state, params);
-    if may_be_secret(state, &[(path, value)], locks) { vec!["value"] } else { Vec::new() }
+    let path = args.path.and_then(|text| ConfigPath::parse(text).ok());
+    path.zip(args.value).into_iter().chain(change_paths::Args::read(params).values()).collect()
 }
 
-/// Whether a part of these values is a secret, or may be one when a job with these locks runs.
+/// The locks of a job that writes a value at `path`.
+pub(crate) fn value_locks(state: &State, params: &Params) -> Vec<PathLock> {
+    let mark = secret_answers::lock(state, params);
+    path_param_write_lock(state, params).into_iter().chain(mark).collect()
+}
+
+/// The names of the parameters to redact in the job's record.
+pub(crate) fn params_to_redact(state: &State, params: &Params) -> Vec<&'static str> {
+    let is_secret = may_be_secret(state, params, || path_param_write_lock(state, params));
+    Vec::from_iter(is_secret.then_some("value"))
+}
+
+/// Whether a part of a call's values is a secret, or may be one when a job with these locks runs.
 pub(crate) fn may_be_secret(
     state: &State,
-    values: &[(ConfigPath, &Value)],
+    params: &Params,
     locks: impl Fn() -> Vec<PathLock>,
 ) -> bool {
     // Also redact the value if this job may have to wait for a job that changes a schema. The new
@@ -73,11 +84,13 @@ pub(crate) fn may_be_secret(
     let may_await_schema = || {
         state.has_lock_conflict(&[PathLock::read("schemas")]) && state.has_lock_conflict(&locks())
     };
-    let is_marked = |(path, value): &(ConfigPath, &Value)| {
-        let schemas = config::schema_index::overlapping_schemas(&state.config, path);
-        !paths_marked_by(&schemas, path, value).is_empty()
-    };
-    values.iter().any(is_marked) || may_await_schema()
+    let is_marked =
+        |(path, value): &(ConfigPath, &Value)| !secret_paths(&state.config, path, value).is_empty();
+    let values = given_values(params);
+    !values.is_empty()
+        && (secret_answers::has_secrets(params)
+            || values.iter().any(is_marked)
+            || may_await_schema())
 }
 
 /// Returns `["value"]` if the record must not show the value: see [`may_record`]. `apply` makes the
@@ -157,7 +170,7 @@ pub(crate) fn write_value_sealing_secrets(
     // Otherwise a field that has just been marked as secret could be stored in plaintext.
     run.depend_on(&ConfigPath::root().child("schemas"));
     let config = run.config();
-    let marked = secret_paths(run, path, &value);
+    let marked = secret_paths(&config, path, &value);
     check_secrets_can_fit(marked.len())?;
     let mut paths = marked.clone();
     collect_secret_commitment_paths(path, &value, &mut paths);
@@ -169,7 +182,7 @@ pub(crate) fn write_value_sealing_secrets(
         let Some(given) = value_at(&value, path, &at) else { continue };
         let now = config.get(&at).map(|node| node.to_sealed_value());
         let now = now.filter(|now| sealed_secret_digest(now).is_some());
-        match (secret_commitment_digest(&given), now) {
+        match (secret_commitment_digest(given), now) {
             (Some(shown), Some(now)) if sealed_secret_digest(&now) == Some(shown) => {
                 sealed.push((validate_secret_path(&at)?, Some(now), given));
             }
@@ -177,17 +190,16 @@ pub(crate) fn write_value_sealing_secrets(
             (Some(_), None) if marked.binary_search(&at).is_ok() => {
                 return Err(secret_commitment_mismatch_error(&at));
             }
-            // Released versions accept this map, so it cannot be refused.
-            (Some(_), None) if config.redacted_value(&at).as_ref() != Some(&given) => {
-                run.warn(format!(
-                    "{at} gets only the hash of a secret, so no secret was copied. Rename one with \
+            (Some(_), None) if config.redacted_value(&at).as_ref() != Some(given) => {
+                return Err(JobError::Failed(format!(
+                    "the value for {at} is only the hash of a secret. Rename a secret with \
                      `tiebeam config move`. To copy one, read it with --reveal, and set it with \
                      --secret"
-                ));
+                )));
             }
             (Some(_), None) => {}
             (None, _) => {
-                config::validation::check_secret_against_schemas(&run.schemas(&at), &at, &given)?;
+                config::validation::check_secret_against_schemas(&run.schemas(&at), &at, given)?;
                 sealed.push((validate_secret_path(&at)?, None, given));
             }
         }
@@ -200,11 +212,11 @@ pub(crate) fn write_value_sealing_secrets(
                 run.depend_on(&at);
                 run.set_config(&at, leaf)?;
             }
-            None if at.is_within(revealable) => run.set_secret(&at, &given)?,
+            None if at.is_within(revealable) => run.set_secret(&at, given)?,
             // This caller may write the secret but not read it, so create a config revision even if
             // the secret is unchanged. Otherwise the caller could test a guess by writing it: no
             // new revision would mean that the guess was right.
-            None => run.set_secret_even_if_unchanged(&at, &given)?,
+            None => run.set_secret_even_if_unchanged(&at, given)?,
         }
     }
     Ok(())
@@ -286,21 +298,19 @@ fn collect_secret_commitment_paths(at: &ConfigPath, value: &Value, out: &mut Vec
     }
 }
 
-/// The paths that schemas would mark as secret if `value` were written at `path`.
-pub(crate) fn secret_paths(run: &Run, path: &ConfigPath, value: &Value) -> Vec<ConfigPath> {
-    paths_marked_by(&run.schemas(path), path, value)
-}
-
-/// As [`secret_paths`], by these schemas, which all overlap `path`.
-pub(crate) fn paths_marked_by(
-    schemas: &[PathSchema],
+/// The paths that are secrets if `value` is written at `path`: those that a schema marks, and those
+/// that have a secret now.
+pub(crate) fn secret_paths(
+    config: &ConfigTree,
     path: &ConfigPath,
     value: &Value,
 ) -> Vec<ConfigPath> {
-    let mut paths = Vec::new();
-    for (covered, schema) in schemas {
-        let rebased = value_relative_to_path(covered, path, value);
-        config::validation::collect_secret_paths(schema, &rebased, covered, &mut paths);
+    let mut paths = sealed_paths(config, path);
+    paths.extend(path.ancestors().filter(|at| config.get(at).is_some_and(|it| it.is_sealed())));
+    paths.retain(|at| value_at(value, path, at).is_some() && !secret_marks::is_opened(config, at));
+    for (covered, schema) in config::schema_index::overlapping_schemas(config, path) {
+        let Some(rebased) = value_relative_to_path(&covered, path, value) else { continue };
+        config::validation::collect_secret_paths(&schema, &rebased, &covered, &mut paths);
     }
     outermost_paths(paths)
 }
@@ -313,20 +323,21 @@ fn outermost_paths(places: Vec<ConfigPath>) -> Vec<ConfigPath> {
 /// Returns `value`, which is to be written at `path`, as seen from the path `covered`. If `covered`
 /// is an ancestor of `path`, the value is wrapped in maps. If it is a descendant, that part of the
 /// value is extracted.
-fn value_relative_to_path(covered: &ConfigPath, path: &ConfigPath, value: &Value) -> Value {
+fn value_relative_to_path(covered: &ConfigPath, path: &ConfigPath, value: &Value) -> Option<Value> {
     if path.covers(covered) {
-        return value_at(value, path, covered).unwrap_or(Value::Null);
+        return value_at(value, path, covered).cloned();
     }
     let between: Vec<_> = path.segments().skip(covered.depth()).collect();
-    between.into_iter().rev().fold(value.clone(), |inner, name| json!({ name: inner }))
+    Some(between.into_iter().rev().fold(value.clone(), |inner, name| json!({ name: inner })))
 }
 
 /// The part of `value` at `target`, given that `value` is rooted at `path`.
-pub(crate) fn value_at(value: &Value, path: &ConfigPath, target: &ConfigPath) -> Option<Value> {
-    if target.covers(path) {
-        return Some(value.clone());
-    }
-    target.segments().skip(path.depth()).try_fold(value, |v, name| v.get(&*name)).cloned()
+pub(crate) fn value_at<'a>(
+    value: &'a Value,
+    path: &ConfigPath,
+    target: &ConfigPath,
+) -> Option<&'a Value> {
+    target.segments().skip(path.depth()).try_fold(value, |v, name| v.get(&*name))
 }
 
 /// Returns `value` without the fields at `secrets`. If the entire value is secret, returns null as

@@ -2,7 +2,7 @@
 //! so a new job is covered by default.
 
 use super::saved_plan_records::{FIRMWARE_UPDATE, applies_firmware_plan};
-use super::{change_paths, free_permits, freezes, plan_state};
+use super::{change_paths, free_permits, freezes, plan_state, wildcards};
 use serde_json::Value;
 use tiebeam_core::config::general_settings::Setting;
 use tiebeam_core::job::call_validation::CallOptions;
@@ -146,7 +146,11 @@ pub(crate) fn check_setting(state: &State, key: &str, value: &Value) -> Result<(
             .map(|it| format!("there is no group {it:?}; see group_list")),
         "free_paths" => strings(value)
             .find(|it| !is_in_app(it))
-            .map(|it| format!("{it:?} is not a path below app")),
+            .map(|it| format!("{it:?} is not a path below app"))
+            .or_else(|| {
+                let refusal = |path| wildcards::refuse(&state.config, key, path).err();
+                strings(value).find_map(refusal).map(|error| error.with_hint())
+            }),
         _ => strings(value).find_map(|name| job_list_fault(state, name, "free")),
     };
     fault.map_or(Ok(()), Err)

@@ -1,5 +1,6 @@
 //! The parameters of the jobs with several paths, as the rules for permits and approvals read them.
 
+use super::secret_answers;
 use crate::framework::params::{Strings, params};
 use serde_json::Value;
 use tiebeam_core::ConfigPath;
@@ -16,6 +17,8 @@ params! { struct Args<'a> {
     /// for each path, the expected revision of the last change at or below it, or 0 if the path
     /// must not exist
     expect: Option<&'a Params> = optional(Dict);
+    secrets: Strings<'a> = secret_answers::Args::secrets;
+    plain: Strings<'a> = secret_answers::Args::plain;
 }}
 
 params! { struct MoveArgs {

@@ -27,7 +27,7 @@ pub(crate) const JOBS: [&str; 8] = [
 /// The entry of `may` that allows `config_schema_set` with `secrets`, and never with `schema`.
 pub(crate) const MARK_SECRETS: &str = "config_schema_set/secrets";
 pub(crate) const SERVERS: &str = "template_servers";
-/// The entries of `may` that need `TEAM_PERMITS`.
+/// The entries of `may` for paths that are not among [`JOBS`].
 pub(crate) const TEAM_JOBS: [&str; 2] = [MARK_SECRETS, SERVERS];
 /// These jobs show the whole definition, so their permit must have all of `app`.
 pub(crate) const DEFINITION_JOBS: [&str; 2] = ["cluster_export", "cluster_diff"];
@@ -101,9 +101,17 @@ pub(crate) fn marking_permits(
     PermitsCoveringJob { permits, ..PermitsCoveringJob::default() }
 }
 
-/// Declines marks that grow the schemas within a permit's paths beyond its `bytes_max`.
-pub(crate) fn check_size_of_marks(run: &Run, secrets: &[ConfigPath]) -> Result<(), JobError> {
+/// Declines marks that grow the schemas within a permit's paths beyond its `bytes_max`. The permit
+/// must allow one of `rights` on the `marked` path.
+pub(crate) fn check_size_of_marks(
+    run: &Run,
+    rights: &[&str],
+    marked: &[ConfigPath],
+) -> Result<(), JobError> {
     let (state, config) = (run.state(), run.config());
+    if !run.needs_permit(&state) {
+        return Ok(());
+    }
     let has_room = |permit: &Permit| {
         let own = BTreeSet::from_iter(paths_of_permit(permit));
         let schemas = config.children(&["schemas"]);
@@ -111,8 +119,11 @@ pub(crate) fn check_size_of_marks(run: &Run, secrets: &[ConfigPath]) -> Result<(
         let bytes: usize = schemas.map(|(at, schema)| at.len() + schema.size_bytes()).sum();
         permit.bytes_max.is_none_or(|limit| bytes as u64 <= limit)
     };
-    let mut ids = marking_permits(&state, run.caller_and_time(), secrets).permits.into_iter();
-    if ids.any(|id| run.may_use_permit(id) && has_room(&state.permits.issued[&id])) {
+    let caller = run.caller_and_time();
+    let permits = rights.iter().flat_map(|right| caller_permits_for_job(right, &state, caller));
+    let roomy = permits.filter(|(id, permit)| run.may_use_permit(**id) && has_room(permit));
+    let roomy = roomy.flat_map(|(_, permit)| paths_of_permit(permit)).collect();
+    if marked.iter().all(|at| at.is_within(&roomy)) {
         return Ok(());
     }
     let why = "the schemas of your paths would exceed the permit's `bytes_max`; ask for more";

@@ -2,6 +2,7 @@
 //! need no further approval, and one person must not make it cover more.
 
 use super::saved_plan_records::FIRMWARE_UPDATE;
+use super::secret_marks;
 use super::template_changes::with_config;
 use crate::framework::environment::History;
 use crate::framework::error::list_some;
@@ -9,10 +10,11 @@ use crate::{JobError, Run};
 use serde_json::{Value, json};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use tiebeam_core::State;
 use tiebeam_core::access::permits::Permit;
 use tiebeam_core::job::declaration::{Caller, Declaration, Params};
+use tiebeam_core::kept_secrets::hidden_secrets;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
+use tiebeam_core::{ConfigPath, State};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::selector::Resolver;
 use tiebeam_history::cause::Exemption;
@@ -44,16 +46,25 @@ pub fn covering(
     let scope = crate::rights_with_permit_scope(state, caller, job, params).scope?;
     // The paths of an undo are not among its parameters.
     let undone = match job.name {
-        // Nobody who has agreed to a permit for an undo has agreed to old secrets.
-        "config_undo" if params.get("secrets") == Some(&Value::Bool(true)) => return None,
         "config_undo" => Some(history.record_of_revision(params.get("revision")?.as_u64()?).ok()??),
         _ => None,
     };
+    let changes = undone.as_deref().map(secret_marks::undoable_changes).unwrap_or_default();
+    // Nobody who has agreed to a permit for an undo has agreed to old secrets.
+    let [old, new] = [|it: &Change| it.old.clone(), |it: &Change| it.value.clone()].map(|side| {
+        let values = Vec::from_iter(changes.iter().filter_map(side));
+        let secrets = values.iter().flat_map(|it| hidden_secrets(ConfigPath::root(), it));
+        BTreeSet::from_iter(secrets.map(|(_, digest)| digest.to_owned()))
+    });
+    if params.get("secrets") != Some(&Value::Bool(false)) && !old.is_subset(&new) {
+        return None;
+    }
     let own = state.valid_user_permits(caller.user, caller.now).filter(|(id, permit)| {
-        let mut changes = undone.iter().flat_map(|record| record.change.iter());
         permit.free
             && scope.permits.contains(id)
-            && changes.all(|change| permit.paths.iter().any(|path| covers(path, &change.path)))
+            && changes
+                .iter()
+                .all(|change| permit.paths.iter().any(|path| covers(path, &change.path)))
     });
     // The scope of an update is known only from its plan, and the job may use no other permit.
     let whole = (job.name == FIRMWARE_UPDATE)

@@ -6,6 +6,7 @@ use super::config_path_permits::revealable_paths;
 use super::node_batches::{BatchLimits, NodeResult, failed_command_last_line, run_in_batches};
 use super::node_selector::{self, format_nodes};
 use crate::framework::environment::PluginRunRequest;
+use crate::shared::secret_answers;
 use crate::{CommandRequest, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::bucket_files::FileDigestAndSize;
@@ -137,7 +138,7 @@ fn apply_plugin_config_patch(
     let patch = Value::Object(patch);
     refuse_sealed_secret_key(&patch)?;
     let root = path(&["app", plugin]);
-    let marked = secret_paths(run, &root, &patch);
+    let marked = secret_paths(&run.config(), &root, &patch);
     for keys in &written.secret_paths {
         let at = keys.iter().fold(root.clone(), |at, key| at.child(key));
         if !marked.iter().any(|secret| secret.covers(&at)) {
@@ -146,6 +147,10 @@ fn apply_plugin_config_patch(
             )));
         }
     }
+    let suspects = secret_answers::suspects(&run.config(), &[(root.clone(), &patch)]);
+    secret_answers::refuse("merge", &suspects).map_err(|error| {
+        error.hint("say `secret: true` or `secret: false` for its path with config_schema_set")
+    })?;
     apply_patch(run, &root, &patch, false, &revealable_paths(run))
 }
 

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tiebeam_core::job::call_validation::check_params;
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::replicated_state::InDoubtCommandLocks;
-use tiebeam_proto::Outcome::{Cancelled, Declined, Failed, Indeterminate};
+use tiebeam_proto::Outcome::{Cancelled, Failed, Indeterminate};
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::time::Time;
 

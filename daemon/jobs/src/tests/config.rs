@@ -112,7 +112,8 @@ fn nothing_is_set_below_a_secret() {
 
 #[test]
 fn a_plan_is_stale_once_a_schema_marks_its_value_as_secret() {
-    let value = json!({"db": {"password": "canary"}});
+    // The guess passes this value, so only the mark protects it.
+    let value = json!({"db": {"password": "${canary}"}});
     for job in ["config_set", "config_merge"] {
         let mut cluster = Cluster::new();
         let params = json!({"path": "app/web", "value": value});

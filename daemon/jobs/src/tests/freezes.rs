@@ -163,7 +163,7 @@ fn bad_parameters_name_their_field() {
     for (given, text) in [
         (json!({"paths": ["users/alice"]}), "app or templates"),
         (json!({"paths": ["app/a,app/b"]}), "as a list"),
-        (json!({"paths": ["app/web/*"]}), "as a list"),
+        (json!({"paths": ["app/web/*"]}), "is no wildcard"),
         (json!({"paths": []}), "give `paths` or `jobs`"),
         (json!({"jobs": ["db_failover"]}), "ends an outage"),
         (json!({"jobs": ["config_set"]}), "cannot be frozen"),

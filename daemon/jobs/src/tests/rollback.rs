@@ -108,7 +108,7 @@ fn the_last_administrator_survives_a_rollback() {
 }
 
 #[test]
-fn a_rollback_keeps_the_current_secrets() {
+fn a_rollback_restores_the_secrets_unless_it_is_told_not_to() {
     let mut cluster = Cluster::new();
     let schema = json!({"additionalProperties": {"properties": {"pw": {"secret": true}}}});
     let params = json!({"path": "app", "schema": schema});
@@ -117,51 +117,53 @@ fn a_rollback_keeps_the_current_secrets() {
         cluster.exec("admin", "config_set", json!({"path": path, "value": value})).assert_ok();
     }
     let then = cluster.state.revision;
+    let old = sealed_value(&cluster, "app");
     let change = json!({"path": "app", "value": {"a": {"pw": "a2", "n": 2}, "b": null}});
     cluster.exec("admin", "config_merge", change).assert_ok();
     let now = sealed_value(&cluster, "app/a/pw").unwrap();
-    let ended = roll_back(&mut cluster, then, "").assert_ok();
+    let params = json!({"revision": then, "secrets": false});
+    let ended = cluster.exec("admin", "config_rollback", params).assert_ok();
     assert_eq!(sealed_value(&cluster, "app/a/pw").unwrap(), now);
     assert_eq!(sealed_value(&cluster, "app/b"), Some(json!({})));
     assert_eq!(cluster.value("app/a/n"), Some(json!(1)));
-    let named: Vec<&str> = ended.warnings.iter().flat_map(|line| line.split(": ").nth(1)).collect();
-    assert_eq!(named, ["app/a/pw", "app/b/pw"]);
+    assert_eq!(ended.warnings, [""; 0]);
+    roll_back(&mut cluster, then, "").assert_ok();
+    assert_eq!(sealed_value(&cluster, "app"), old);
 }
 
 #[test]
-fn a_plaintext_value_is_not_restored_at_a_secret_path() {
+fn a_plaintext_value_returns_encrypted_to_a_secret_path() {
     let mut cluster = Cluster::new();
-    let clear = json!({"path": "app/web", "value": {"pw": "canary", "port": 1}});
+    let clear = json!({"path": "app/web", "value": {"word": "canary", "port": 1}});
     cluster.exec("admin", "config_set", clear).assert_ok();
     let then = cluster.state.revision;
     cluster.exec("admin", "config_delete", json!({"path": "app/web"})).assert_ok();
-    let schema = json!({"properties": {"pw": {"secret": true}}});
+    let schema = json!({"properties": {"word": {"secret": true}}});
     let params = json!({"path": "app/web", "schema": schema});
     cluster.exec("admin", "config_schema_set", params).assert_ok();
-    let ended = roll_back(&mut cluster, then, "app").assert_ok();
-    assert_eq!(cluster.value("app/web"), Some(json!({"port": 1})));
-    assert!(ended.warnings[0].contains("app/web/pw"), "{:?}", ended.warnings);
     roll_back(&mut cluster, then, "").assert_ok();
-    assert_eq!(cluster.value("schemas/app~1web"), None);
+    assert_eq!(cluster.value("app/web/port"), Some(json!(1)));
+    assert!(sealed_secret_digest(&sealed_value(&cluster, "app/web/word").unwrap()).is_some());
+    assert_eq!(cluster.value("schemas/app~1web"), Some(json!(schema.to_string())));
 }
 
 #[test]
 fn a_secret_schema_is_not_restored_over_a_plaintext_value() {
     let mut cluster = Cluster::new();
-    let schema = json!({"properties": {"pw": {"secret": true}}});
-    for schema in [schema, Value::Null] {
+    let schema = json!({"properties": {"word": {"secret": true}}});
+    for schema in [schema, json!({"properties": {"word": {"secret": false}}})] {
         let params = json!({"path": "app/web", "schema": schema});
         cluster.exec("admin", "config_schema_set", params).assert_ok();
     }
     let params = json!({"revision": cluster.state.revision - 1, "path": "schemas/app~1web"});
     let job = crate::find_job("config_rollback").unwrap();
     let pending = cluster.prepare("admin", job, params.clone()).unwrap();
-    let clear = json!({"path": "app/web", "value": {"pw": "canary"}});
+    let clear = json!({"path": "app/web", "value": {"word": "canary"}});
     cluster.exec("admin", "config_set", clear).assert_ok();
     assert!(cluster.apply(pending).is_none(), "it would mark what is in clear");
     cluster
         .exec("admin", "config_rollback", params)
-        .assert_outcome(Failed, "app/web/pw is in clear");
+        .assert_outcome(Failed, "app/web/word is in clear");
 }
 
 #[test]

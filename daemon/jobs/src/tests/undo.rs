@@ -57,17 +57,18 @@ fn undo_restores_a_user_without_login_and_rejects_bad_revisions() {
 }
 
 #[test]
-fn undo_does_not_restore_an_old_secret() {
+fn undo_restores_an_old_secret_unless_it_is_told_not_to() {
     let mut cluster = Cluster::with_sample_data();
     let schema = json!({"properties": {"pw": {"secret": true}}});
     let schema = json!({"path": "app/db", "schema": schema});
     cluster.exec("admin", "config_schema_set", schema).assert_ok();
     let first = set(&mut cluster, "app/db/pw", json!("first"));
+    let old = cluster.value("app/db/pw");
     let second = set(&mut cluster, "app/db/pw", json!("second"));
-    let current = cluster.value("app/db/pw");
-    let ended = undo(&mut cluster, "admin", second).assert_ok();
-    assert!(ended.warnings.iter().any(|it| it.contains("app/db/pw")), "{:?}", ended.warnings);
-    assert_eq!((cluster.value("app/db/pw"), ended.revision), (current, None));
+    let named = format!("that can be undone is {first}");
+    let params = json!({"revision": second, "secrets": false});
+    cluster.exec("admin", "config_undo", params).assert_outcome(Failed, &named);
     undo(&mut cluster, "admin", first).assert_outcome(Conflict, "app/db/pw was changed again");
     undo(&mut cluster, "admin", second).assert_ok();
+    assert_eq!(cluster.value("app/db/pw"), old);
 }

@@ -57,6 +57,12 @@ impl Secrets for DaemonJobEnvironment {
         Ok(secret.map_err(|error| log_internal_error("derive a secret", &error))?.expose().clone())
     }
 
+    fn open(&self, sealed: &str) -> Result<Value, JobError> {
+        let plain = self.engine.keys.cluster.open(sealed);
+        let plain = plain.map_err(|error| log_internal_error("open a secret", &error))?;
+        serde_json::from_slice(plain.expose()).map_err(|_| JobError::failed("a secret is damaged"))
+    }
+
     fn is_ciphertext_of(&self, sealed: &str, value: &Value) -> bool {
         let keys = &self.engine.keys.cluster;
         let plain = zeroize::Zeroizing::new(canonical::to_vec(value));

@@ -102,6 +102,10 @@ pub(super) fn select_for_user(
 ) -> Result<PagedHistorySearch, RpcError> {
     let state = engine.applied.state();
     let viewer = engine.job_visibility_for_user(user);
+    // The refusal tells whether a key exists, so it is only for those who see every change.
+    if let Some(path) = request.content.changed_path().filter(|_| viewer.sees_all) {
+        tiebeam_jobs::shared::wildcards::refuse(&state.config, "path", path)?;
+    }
     request.filter.first_own_job = viewer.first_job;
     request.filter.device = request.filter.device.map(|name| canonical_device_name(&state, name));
     if let Some(parent_id) = &request.filter.parent {

@@ -124,6 +124,7 @@ stub! {
     fn seal(&self, place: &ConfigPath, value: &Value) -> Result<SealedSecret, JobError> {
         Err(not_provided_error("seal"))
     }
+    fn open(&self, sealed: &str) -> Result<Value, JobError> { Err(not_provided_error("open")) }
     fn is_ciphertext_of(&self, sealed: &str, value: &Value) -> bool { false }
     fn derive(&self, purpose: &str, subject: &str) -> DerivedSecret {
         panic_not_provided("derive")

@@ -1,12 +1,13 @@
 //! The property *values*: an undo gives back exactly what the change replaced, and keeps every
 //! later change of other leaves. Otherwise it changes nothing, and names what prevents it.
 //!
-//! The manual has two exceptions. A replaced or deleted secret comes back only with `secrets`, and
-//! a map that is set or merged keeps the stored type of an equal number.
+//! The manual has two exceptions. With `secrets: false` the present secrets stay, and a map that is
+//! set or merged keeps the stored type of an equal number.
 //!
 //! `TIEBEAM_VALUES_FACTOR` multiplies the 48 cases.
 
 mod model;
+mod secrets;
 
 use super::archive::ArchivingCluster;
 use model::{HOLDER, MALL, PERMITTED, SECRETS, SHOP, Values, covers, predict, schema};
@@ -115,7 +116,8 @@ impl Generator {
         json!({"set": set, "delete": delete, "expect": expect})
     }
 
-    /// The paths of a move. Only a shop moves to a shop, because the model expects a map there.
+    /// The paths of a move. Shops and their secrets move only among each other, because the model
+    /// knows only their schemas.
     fn two_paths(&mut self, from: String) -> Option<[String; 2]> {
         if self.has_shop && self.one_in(2) {
             let [shop, mall] = self.pick(&[[SHOP, MALL], SECRETS]).map(str::to_owned);
@@ -123,7 +125,9 @@ impl Generator {
         }
         let mut tries = (0..8).map(|_| self.path());
         let to = tries.find(|it| !covers(it, &from) && !covers(&from, it))?;
-        if [SHOP, MALL].contains(&to.as_str()) { None } else { Some([from, to]) }
+        let is_shop = |path: &str| [SHOP, MALL].contains(&path);
+        let is_other = !is_shop(&from) && !is_shop(&to) && !SECRETS.contains(&from.as_str());
+        is_other.then_some([from, to])
     }
 
     /// Returns a user, a job and its parameters.
@@ -142,9 +146,12 @@ impl Generator {
         }
         match self.dice.below(22) {
             0..=5 if newest > first => {
-                (anyone, "config_undo", json!({"revision": revision, "secrets": self.one_in(2)}))
+                (anyone, "config_undo", json!({"revision": revision, "secrets": !self.one_in(3)}))
             }
-            6 => ("root", "config_rollback", json!({"revision": revision, "path": path})),
+            6 => {
+                let params = json!({"revision": revision, "path": path, "secrets": self.one_in(2)});
+                ("root", "config_rollback", params)
+            }
             7 => ("root", "config_rollback", json!({"revision": revision})),
             8 | 9 => (user, "config_delete", json!({"path": path})),
             10 => ("root", "config_merge", json!({"path": "app", "value": self.map("app")})),
@@ -259,10 +266,30 @@ fn run_case(seed: u64, counts: &mut Counts) -> Result<(), (String, String)> {
 mod seeded {
     use super::*;
 
+    fn cases() -> u64 {
+        let factor = std::env::var("TIEBEAM_VALUES_FACTOR");
+        CASES * factor.map_or(1, |text| text.parse::<u64>().unwrap())
+    }
+
+    #[test]
+    fn a_secret_is_never_recorded_in_clear_and_returns_with_its_values() {
+        let mut seeds = SplitMixRng::new(seed(1));
+        let mut counts = BTreeMap::<&str, u64>::new();
+        for _ in 0..cases() {
+            let (mut case, mut steps) = (secrets::Case::new(seeds.next_u64()), Vec::new());
+            for _ in 0..STEPS {
+                let (job, params) = case.call();
+                steps.push(format!("{job} {params}"));
+                case.run(job, &params).unwrap_or_else(|it| panic!("{}\n{it}", steps.join("\n")));
+            }
+            case.counts.iter().for_each(|(job, count)| *counts.entry(job).or_default() += count);
+        }
+        assert_eq!(counts.values().filter(|count| **count > 0).count(), 9, "{counts:?}");
+    }
+
     #[test]
     fn an_undo_gives_back_what_was_there_or_names_what_prevents_it() {
-        let factor = std::env::var("TIEBEAM_VALUES_FACTOR");
-        let cases = CASES * factor.map_or(1, |text| text.parse::<u64>().unwrap());
+        let cases = cases();
         let mut seeds = SplitMixRng::new(seed(1));
         let mut counts = Counts::default();
         let mut failures = Vec::new();

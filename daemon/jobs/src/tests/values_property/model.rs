@@ -11,10 +11,7 @@ pub const PERMITTED: &str = "app/team/a";
 pub const SHOP: &str = "app/shop";
 /// It has the marks of `SHOP`, so that a secret can move.
 pub const MALL: &str = "app/mall";
-pub const SECRETS: [&str; 2] = [SECRET, "app/mall/pw"];
-const SECRET: &str = "app/shop/pw";
-const NUMBER: &str = "app/shop/a";
-const SCHEMA: &str = "schemas/app~1shop";
+pub const SECRETS: [&str; 2] = ["app/shop/pw", "app/mall/pw"];
 
 /// A refusal must have one of these words.
 pub type Obstacles = Vec<String>;
@@ -30,6 +27,10 @@ pub fn schema(is_strict: bool) -> Value {
 
 pub fn covers(above: &str, path: &str) -> bool {
     above.is_empty() || path.strip_prefix(above).is_some_and(|it| it.is_empty() || &it[..1] == "/")
+}
+
+fn schema_path(covered: &str) -> String {
+    format!("schemas/{}", covered.replace('/', "~1"))
 }
 
 fn parents(path: &str) -> Vec<String> {
@@ -168,15 +169,29 @@ impl Values {
             moved.push((target, value.clone()));
         }
         refuse_for(obstacles)?;
+        if self.is_strict(from) {
+            self.set_schema(to, &schema(true));
+            self.set_schema(from, &schema(false));
+        }
         self.delete(from);
         moved.into_iter().try_for_each(|(at, value)| self.put(&at, value))
     }
 
-    fn roll_back(&mut self, path: &str, then: &Values) -> Result<(), Obstacles> {
+    fn is_strict(&self, shop: &str) -> bool {
+        self.0.get(&schema_path(shop)).is_some_and(|it| it.as_str().unwrap().contains("required"))
+    }
+
+    fn set_schema(&mut self, shop: &str, schema: &Value) {
+        self.0.insert(schema_path(shop), schema.to_string().into());
+    }
+
+    fn roll_back(&mut self, path: &str, then: &Values, has_secrets: bool) -> Result<(), Obstacles> {
         let now = self.clone();
         self.delete(path);
         for (at, old) in then.0.iter().filter(|(at, _)| covers(path, at)) {
-            let is_lost = is_hidden_secret(old) && !now.has_secret(old, |it| covers(path, it));
+            let is_lost = !has_secrets
+                && is_hidden_secret(old)
+                && !now.has_secret(old, |it| covers(path, it));
             let source = if is_lost { &now } else { then };
             if let Some(value) = source.0.get(at) {
                 self.put(at, value.clone())?;
@@ -191,7 +206,7 @@ impl Values {
         user: &str,
         has_secrets: bool,
     ) -> Result<(), Obstacles> {
-        let mut changed = before.differences(after);
+        let changed = before.differences(after);
         let is_frame = |at: &str| before.0.get(at).xor(after.0.get(at)).is_some_and(is_map);
         for at in changed.iter().filter(|it| user == HOLDER && !covers(PERMITTED, it)) {
             let is_parent = is_frame(at) && (before.has_members(at) || after.has_members(at));
@@ -199,17 +214,14 @@ impl Values {
                 return Err(vec!["permit".to_owned()]);
             }
         }
-        // A plain undo has only the secrets that are still at one of the changed paths.
+        // Without `secrets`, an undo has only the secrets that are still at one of the changed
+        // paths.
         let is_reached = |at: &str| changed.iter().any(|it| covers(it, at));
         let mut lost = changed.clone();
         lost.retain(|at| {
             let secret = before.0.get(at).filter(|it| !has_secrets && is_hidden_secret(it));
             secret.is_some_and(|it| !self.has_secret(it, is_reached))
         });
-        // An undo with secrets completes a plain one, so it skips what is back already.
-        if has_secrets {
-            changed.retain(|at| self.is_alike_at(after, at) || !self.is_alike_at(before, at));
-        }
         let mut obstacles = Vec::new();
         for at in &changed {
             let is_shared = is_frame(at) && self.0.get(at).is_some_and(is_map);
@@ -228,17 +240,20 @@ impl Values {
                 _ => {}
             }
         }
-        Ok(())
+        refuse_for(Vec::from_iter((*self == now).then(|| "nothing".to_owned())))
     }
 
     fn check_schema(&self) -> Result<(), Obstacles> {
         let mut obstacles = Vec::new();
-        if self.0[SCHEMA].as_str().unwrap().contains("required") && self.0.contains_key(SHOP) {
-            if !self.0.contains_key(SECRET) {
+        for shop in
+            [SHOP, MALL].into_iter().filter(|it| self.is_strict(it) && self.0.contains_key(*it))
+        {
+            if !self.0.contains_key(&format!("{shop}/pw")) {
                 obstacles.push("pw".to_owned());
             }
-            if self.0.get(NUMBER).is_some_and(|it| !it.is_number()) {
-                obstacles.push(NUMBER.to_owned());
+            let number = format!("{shop}/a");
+            if self.0.get(&number).is_some_and(|it| !it.is_number()) {
+                obstacles.push(number);
             }
         }
         refuse_for(obstacles)
@@ -255,20 +270,21 @@ pub fn predict(
     let mut values = revisions.values().next_back().unwrap().clone();
     let path = params["path"].as_str().unwrap_or_default();
     let revision = params["revision"].as_u64().unwrap_or_default();
+    let has_secrets = params["secrets"] != false;
     match job {
         "config_set" => values.set(path, &params["value"], params["value"].is_object())?,
         "config_merge" => values.merge(path, &params["value"])?,
         "config_change" => values.change(params)?,
         "config_delete" => values.delete(path),
-        "config_schema_set" => values.put(SCHEMA, Value::String(params["schema"].to_string()))?,
-        "config_rollback" => values.roll_back(path, &revisions[&revision])?,
+        "config_schema_set" => values.set_schema(path, &params["schema"]),
+        "config_rollback" => values.roll_back(path, &revisions[&revision], has_secrets)?,
         "config_move" => {
             let [from, to] = ["from", "to"].map(|name| params[name].as_str().unwrap());
             values.rename(from, to)?;
         }
         _ => {
             let sides = [&revisions[&(revision - 1)], &revisions[&revision]];
-            values.undo(sides, user, params["secrets"] == true)?;
+            values.undo(sides, user, has_secrets)?;
         }
     }
     values.check_schema()?;
