@@ -52,7 +52,7 @@ impl Client {
         }
     }
 
-    /// Replaces the value at a path below `app`.
+    /// Replaces the value at a path below `app`. List a new secret in [`StartOptions::secrets`].
     ///
     /// # Errors
     /// As [`Client::run`], and [`Error::Type`] for a value that is no JSON.

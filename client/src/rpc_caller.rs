@@ -108,7 +108,7 @@ enum CallRetryAction {
     /// Return this error to the caller.
     Final(Error),
     /// Try another node. `pause` is the delay that the response asked for, if any.
-    Next { error: Error, pause: Option<Duration> },
+    Next { error: Box<Error>, pause: Option<Duration> },
     /// Resend the request to this address.
     Redirect(NodeAddress),
 }
@@ -277,6 +277,7 @@ impl RetryingRpcSender {
                 match self.send_to(member, call, &body).await {
                     Ok(value) => return Ok(value),
                     Err(CallRetryAction::Next { error, pause }) => {
+                        let error = *error;
                         failing_since.get_or_insert_with(|| self.start_of_retries(call, &error));
                         body = body_of_short_poll(call).unwrap_or(body);
                         retry_after = retry_after.max(pause);
@@ -412,7 +413,7 @@ impl RetryingRpcSender {
         }
         // A redirect loop means that the master is changing.
         let error = Error::NoMaster { address: address.to_string() };
-        Err(CallRetryAction::Next { error, pause: None })
+        Err(retry_on_next_node(error))
     }
 
     pub(crate) fn authorization_header(&self) -> Result<Option<HeaderValue>, Error> {
@@ -517,7 +518,7 @@ fn classify_attempt(
                 .hint("a request body has at most 1 MiB"),
         ))),
         503 => Err(CallRetryAction::Next {
-            error: Error::NoMaster { address: name() },
+            error: Box::new(Error::NoMaster { address: name() }),
             pause: answer.retry_after,
         }),
         status => Err(CallRetryAction::Final(Error::Status {
@@ -533,7 +534,7 @@ fn sign_on_reason(body: &[u8]) -> String {
 }
 
 fn retry_on_next_node(error: Error) -> CallRetryAction {
-    CallRetryAction::Next { error, pause: None }
+    CallRetryAction::Next { error: Box::new(error), pause: None }
 }
 
 /// Whether this error, returned for a retry, proves that earlier attempts did not start the job

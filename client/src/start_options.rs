@@ -26,6 +26,10 @@ pub struct StartOptions {
     pub confirm_within: Option<Duration>,
     /// The id of a dry run. The job does exactly what that dry run showed, or ends in conflict.
     pub plan: Option<String>,
+    /// For a change of values, the paths that are secrets. They are encrypted from now on.
+    pub secrets: Vec<String>,
+    /// For a change of values, the paths that only look like secrets.
+    pub plain: Vec<String>,
 }
 
 impl StartOptions {
@@ -41,7 +45,12 @@ impl StartOptions {
         request_id: &str,
         wait_s: Option<u64>,
     ) -> Value {
-        let params = if params.is_null() { json!({}) } else { params };
+        let mut params = if params.is_null() { json!({}) } else { params };
+        for (name, paths) in [("secrets", &self.secrets), ("plain", &self.plain)] {
+            if let Some(params) = params.as_object_mut().filter(|_| !paths.is_empty()) {
+                params.insert(name.to_owned(), json!(paths));
+            }
+        }
         let mut kwargs = Map::from_iter([("params".to_owned(), params)]);
         let mut put = |key: &str, value: Option<Value>| {
             if let Some(value) = value {

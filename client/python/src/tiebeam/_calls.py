@@ -412,6 +412,9 @@ class Calls(HistoryCalls):
         value: Any,
         *,
         expect_revision: int | None = None,
+        secret: bool | None = None,
+        secrets: Sequence[str] | None = None,
+        plain: Sequence[str] | None = None,
         **options: Unpack[ExecOptions],
     ) -> Steps[JobResult]:
         """Sets the value at a path under `app`; the result has the new revision.
@@ -419,9 +422,16 @@ class Calls(HistoryCalls):
         With `expect_revision`, raises `ConflictOutcome` unless the last change at or below the path
         was in that revision (0 if nothing is there yet). `values` returns that revision with the
         value, and `config_update` does both steps.
+
+        A new value that looks like a secret raises `InvalidParameter` until you say what it is:
+        `secret=True` encrypts it, and `secret=False` stores it in clear. For the parts of a
+        mapping, list their paths in `secrets` and `plain`. The answer stays with the path.
         """
+        if secret is not None:
+            secrets, plain = ([path], plain) if secret else (secrets, [path])
+        given = _without_none(expect_revision=expect_revision, secrets=secrets, plain=plain)
         # A value of None is a value (JSON null), so it is always sent.
-        params = {"path": path, "value": value, **_without_none(expect_revision=expect_revision)}
+        params = {"path": path, "value": value, **given}
         return (yield from self.exec("config_set", params, **options))
 
     def config_merge(
@@ -430,10 +440,13 @@ class Calls(HistoryCalls):
         value: Mapping[str, Any],
         *,
         expect_revision: int | None = None,
+        secrets: Sequence[str] | None = None,
+        plain: Sequence[str] | None = None,
         **options: Unpack[ExecOptions],
     ) -> Steps[JobResult]:
-        """Merges a mapping into the one at a path under `app`."""
-        params = {"path": path, "value": value, **_without_none(expect_revision=expect_revision)}
+        """Merges a mapping into the one at a path under `app`; see `config_set` for secrets."""
+        given = _without_none(expect_revision=expect_revision, secrets=secrets, plain=plain)
+        params = {"path": path, "value": value, **given}
         return (yield from self.exec("config_merge", params, **options))
 
     def config_delete(
@@ -453,13 +466,15 @@ class Calls(HistoryCalls):
         set: Mapping[str, Any] | None = None,
         delete: Sequence[str] | None = None,
         expect: Mapping[str, int] | None = None,
+        secrets: Sequence[str] | None = None,
+        plain: Sequence[str] | None = None,
         **options: Unpack[ExecOptions],
     ) -> Steps[JobResult]:
         """Sets and deletes several paths under `app` in one revision.
 
         Raises `ConflictOutcome`, and changes nothing, if a path of `expect` has another revision.
         """
-        params = _without_none(set=set, delete=delete, expect=expect)
+        params = _without_none(set=set, delete=delete, expect=expect, secrets=secrets, plain=plain)
         return (yield from self.exec("config_change", params, **options))
 
     def config_diff(self, first: int, last: int | None = None) -> Steps[Any]:

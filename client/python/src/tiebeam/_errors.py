@@ -92,6 +92,7 @@ class RpcError(TiebeamError):
         hint: A suggested fix, if there is one.
         retryable: Whether the same call may succeed later.
         request_id: The call's idempotency key, if it had one.
+        paths: The paths of the values that look like secrets, if the call is refused for those.
     """
 
     code: int = 0
@@ -107,6 +108,7 @@ class RpcError(TiebeamError):
         hint: str | None = None,
         retryable: bool = False,
         request_id: str | None = None,
+        paths: Sequence[str] = (),
     ) -> None:
         super().__init__(message)
         self.message = message
@@ -117,6 +119,7 @@ class RpcError(TiebeamError):
         self.field = field
         self.hint = hint
         self.retryable = retryable
+        self.paths = list(paths)
         self.request_id = request_id
 
     def __str__(self) -> str:
@@ -281,6 +284,7 @@ def rpc_error_from(error: Mapping[str, Any]) -> RpcError:
         hint=hint,
         retryable=details.get("retryable") is True,
         request_id=text("request_id"),
+        paths=paths if isinstance(paths := details.get("paths"), list) else (),
     )
 
 

@@ -98,6 +98,7 @@ impl JobInvocationArgs {
             },
             confirm_within: self.confirm_within,
             plan: self.plan.clone(),
+            ..StartOptions::default()
         }
     }
 

@@ -1,6 +1,7 @@
 //! `tiebeam config edit`: opens a subtree in an editor, then previews and applies the change.
 
 use super::preview_and_apply::{PreviewedConfigChange, edit_conflict, last_change_revision};
+use super::secret_flags::SecretFlags;
 use super::{params_without_nulls, run_job};
 use crate::StartOptions;
 use crate::cli::output::cli_error::CliError;
@@ -28,6 +29,8 @@ pub struct ConfigEditCommand {
     yes: bool,
     #[command(flatten)]
     options: super::ConfigWriteCliArgs,
+    #[command(flatten)]
+    flags: SecretFlags,
 }
 
 impl ConfigEditCommand {
@@ -64,13 +67,16 @@ impl ConfigEditCommand {
             yes: self.yes,
             base_revision,
         };
-        let result = change.confirm_and_run(session, |expected| {
+        let params = |expected| {
             let mut params =
                 params_without_nulls([("path", json!(self.path)), ("expect_revision", expected)]);
             // Set `value` directly, because null is a valid value and `params_without_nulls` drops
             // nulls.
             params["value"] = value.clone();
             params
+        };
+        let result = self.flags.answer(session, |session, answers| {
+            change.confirm_and_run(session, |expected| answers.add_to(params(expected)))
         });
         match result {
             Ok(CliExitStatus::Ok) if is_applied => remove_temp_file(&file),

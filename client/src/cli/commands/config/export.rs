@@ -92,13 +92,6 @@ impl Command {
                 expanded.join(", ")
             ));
         }
-        if self.reveal {
-            warnings.push(
-                "secrets are printed in clear. Mark their paths before you import this file, or \
-                 the history will keep them"
-                    .to_owned(),
-            );
-        }
         session.print_warnings(warnings);
         session.print(&session.screen.escape_text(&text))?;
         Ok(CliExitStatus::Ok)

@@ -8,10 +8,12 @@ use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::session::CliSession;
 use serde_json::{Value, json};
 use tiebeam_proto::phrases::NOTHING_AT;
+use tiebeam_proto::record::is_hidden_secret;
 
 /// Print the configuration or a part of it
 ///
-/// Secrets are shown as hashes, unless you give --reveal. Prints YAML, or JSON with -j.
+/// Secrets are shown as hashes, unless you give --reveal. Prints YAML, or JSON with -j. In a pipe,
+/// a path that is one secret needs --reveal or -j.
 #[derive(clap::Args, Clone, Debug)]
 #[command(verbatim_doc_comment)]
 pub struct ConfigGetCommand {
@@ -42,7 +44,16 @@ fn print_even_if_stale(session: &mut CliSession, path: &str) -> Result<(), CliEr
         )]);
     }
     let absent = || CliError::Failed { message: format!("{NOTHING_AT}{path}"), hint: None };
-    session.print_value(&values.paths.remove(path).and_then(|it| it.value).ok_or_else(absent)?)
+    print(session, &values.paths.remove(path).and_then(|it| it.value).ok_or_else(absent)?)
+}
+
+/// A script would take the hash for the secret.
+fn print(session: &mut CliSession, value: &Value) -> Result<(), CliError> {
+    if is_hidden_secret(value) && !session.screen.terminal && !session.screen.json {
+        let hint = "--reveal prints the secret, and -j prints its hash".to_owned();
+        return Err(CliError::Failed { message: "this is a secret".to_owned(), hint: Some(hint) });
+    }
+    session.print_value(value)
 }
 
 impl ConfigGetCommand {
@@ -60,7 +71,10 @@ impl ConfigGetCommand {
                     client.exec("config_get", json!({"path": path}), &StartOptions::default())?;
                 value = client.config_watch(path, &now.result_output.unwrap_or_default())?;
             }
-            session.print_value(&if self.reveal { client.config_reveal(path)? } else { value })?;
+            match self.reveal {
+                true => session.print_value(&client.config_reveal(path)?)?,
+                false => print(session, &value)?,
+            }
             return Ok(CliExitStatus::Ok);
         }
         let revision =
@@ -68,7 +82,7 @@ impl ConfigGetCommand {
         let params =
             params_without_nulls([("path", json!(self.path)), ("revision", json!(revision))]);
         let result = run_job(session, "config_get", params, &StartOptions::default())?;
-        session.print_value(&result.result_output.unwrap_or_default())?;
+        print(session, &result.result_output.unwrap_or_default())?;
         Ok(CliExitStatus::Ok)
     }
 }

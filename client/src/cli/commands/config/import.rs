@@ -3,6 +3,7 @@
 use super::import_file::{Content, Source};
 use super::params_without_nulls;
 use super::preview_and_apply::PreviewedConfigChange;
+use super::secret_flags::SecretFlags;
 use crate::cli::args::file_placeholders::read_file_limited;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
@@ -20,7 +21,7 @@ const FILE_BYTES_MAX: usize = 16 << 20;
 /// only its section `app` is imported. Keys that the file lacks stay, and a key without a value is
 /// null. If the configuration changes before you confirm, nothing is applied (`conflict`).
 ///
-///   tiebeam config import shop.env --path app/shop
+///   tiebeam config import shop.env --path app/shop --secret
 ///   tiebeam config import export.json --format consul --path app
 #[derive(clap::Args, Clone, Debug)]
 #[command(verbatim_doc_comment)]
@@ -29,6 +30,8 @@ pub struct ConfigImportCommand {
     source: Source,
     #[command(flatten)]
     options: super::ConfigWriteCliArgs,
+    #[command(flatten)]
+    flags: SecretFlags,
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
@@ -68,7 +71,9 @@ impl ConfigImportCommand {
                 ("nulls", nulls),
             ])
         };
-        change.confirm_and_run(session, params)
+        self.flags.answer(session, |session, answers| {
+            change.confirm_and_run(session, |expected| answers.add_to(params(expected)))
+        })
     }
 }
 

@@ -17,6 +17,7 @@ mod preview;
 mod preview_and_apply;
 mod revision;
 pub mod rollback;
+mod secret_flags;
 pub mod set;
 pub mod undo;
 pub mod watch;

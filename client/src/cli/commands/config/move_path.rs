@@ -8,9 +8,7 @@ use serde_json::json;
 
 const JOB: &str = "config_move";
 
-/// Rename a value or a subtree in one revision, with its secrets
-///
-/// A schema must mark the new path of each secret. If none does, the error has the command for it.
+/// Rename a value or a subtree in one revision, with its secrets and schemas
 ///
 ///   tiebeam config move app/db app/shop/db --reason 'ticket 4711'
 #[derive(clap::Args, Clone, Debug)]

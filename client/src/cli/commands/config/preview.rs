@@ -37,16 +37,6 @@ pub(super) fn fetch(
     Ok(preview)
 }
 
-/// Whether this `config_set` would encrypt its value. A permit's holder may not read the schemas.
-pub(super) fn is_marked(session: &mut CliSession, params: &Value) -> Result<bool, CliError> {
-    let options = StartOptions { dry_run: true, ..StartOptions::volatile() };
-    let preview = session.client()?.exec("config_set", params.clone(), &options)?;
-    let change = &diff_of(&preview)[0];
-    let path = params["path"].as_str().unwrap_or_default().trim_start_matches('/');
-    let below = change["path"].as_str().and_then(|changed| path.strip_prefix(changed));
-    Ok(below.and_then(|it| change["value"].pointer(it)).is_some_and(is_hidden_secret))
-}
-
 fn replaces_only_secrets(diff: &Value) -> bool {
     let is_secret = |it: &Value| is_hidden_secret(&it["old"]) && is_hidden_secret(&it["value"]);
     diff.as_array().is_some_and(|all| !all.is_empty() && all.iter().all(is_secret))

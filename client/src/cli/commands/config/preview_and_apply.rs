@@ -36,9 +36,8 @@ pub(super) struct PreviewedConfigChange<'a> {
 }
 
 impl PreviewedConfigChange<'_> {
-    /// A plan is a record, so a preview without a record looks for likely secrets first.
     fn save_plan(
-        self,
+        &self,
         session: &mut CliSession,
         params: impl Fn(Value) -> Value,
         last_change: Value,
@@ -50,20 +49,6 @@ impl PreviewedConfigChange<'_> {
         if diff.as_array().is_some_and(Vec::is_empty) {
             session.print_note_to_stderr("nothing to change");
             return Ok(CliExitStatus::Ok);
-        }
-        let has = |key: &str| shown.result_plan.as_ref().is_some_and(|plan| plan[key] == true);
-        if !self.yes && has("possible_secret") {
-            session.print_note_to_stderr(
-                "no plan is saved, because the history would keep what may be a secret. If it is \
-                 none, add --yes",
-            );
-            return Ok(CliExitStatus::Ok);
-        }
-        if !self.yes && has("likely_secret") {
-            return Err(CliError::usage_with_hint(
-                "no plan is saved, because the history would keep a likely secret in clear",
-                "mark it as the warning says; if it is not a secret, add --yes",
-            ));
         }
         // The real import finds an approved plan only if their parameters are equal.
         let params = params(expected_revision(diff, self.path, last_change));
@@ -82,7 +67,7 @@ impl PreviewedConfigChange<'_> {
     /// Shows the diff, asks for confirmation, and applies the change unless the path has changed
     /// meanwhile. `params` builds the job's parameters from the value for `expect_revision`.
     pub(super) fn confirm_and_run(
-        self,
+        &self,
         session: &mut CliSession,
         params: impl Fn(Value) -> Value,
     ) -> Result<CliExitStatus, CliError> {

@@ -12,8 +12,8 @@ use serde_json::json;
 ///
 /// Shows the diff and asks for confirmation. If the diff has changed when you answer, nothing
 /// is applied. Changes that others make during the rollback are reverted too, and appear in the
-/// diff that is printed at the end. Passwords, keys, tokens and enabled logins are never restored;
-/// warnings say what was left out.
+/// diff that is printed at the end. Below `app`, all values and secrets return, or none. Users'
+/// passwords, keys, tokens and enabled logins are never restored; warnings say what was left out.
 #[derive(clap::Args, Clone, Debug)]
 #[command(verbatim_doc_comment)]
 pub struct ConfigRollbackCommand {
@@ -28,6 +28,10 @@ pub struct ConfigRollbackCommand {
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
+    /// With `false`, keep the present secrets below `app`, and restore only the other values
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true")]
+    secrets: Option<bool>,
 }
 
 impl ConfigRollbackCommand {
@@ -36,8 +40,11 @@ impl ConfigRollbackCommand {
         if revision == 1 && self.revision.number().is_none() {
             self.revision.check_cluster_existed(session)?;
         }
-        let params =
-            params_without_nulls([("revision", json!(revision)), ("path", json!(self.path))]);
+        let params = params_without_nulls([
+            ("revision", json!(revision)),
+            ("path", json!(self.path)),
+            ("secrets", json!(self.secrets)),
+        ]);
         let question = (!self.yes).then_some("Roll back?");
         confirm_and_run_without_revision(
             session,

@@ -1,5 +1,6 @@
 //! `tiebeam config set`: sets one value below `app`.
 
+use super::secret_flags::SecretFlags;
 use super::{params_without_nulls, print_new_revision, run_job};
 use crate::StartOptions;
 use crate::cli::args::file_placeholders::{self, CachingArgumentFileReader};
@@ -16,7 +17,7 @@ use tiebeam_proto::ResultObject;
 /// Set a value below `app`, and print the diff
 ///
 /// VALUE is YAML: `5`, `true`, `text`, `[a, b]`, `{a: 1}`; '"5"' is a string. `{< FILE}` is the
-/// file's content.
+/// file's content. Without paths, --secret encrypts the whole value, whatever it looks like.
 ///
 ///   tiebeam config set app/limits/connections 500 --reason 'ticket 4711'
 ///   tiebeam config set app/shop/password '{< FILE}' --secret
@@ -34,28 +35,15 @@ pub struct ConfigSetCommand {
     expect_revision: Option<u64>,
     #[command(flatten)]
     options: super::ConfigWriteCliArgs,
-    /// Mark the path as a secret first, so that the value is stored encrypted
-    #[arg(long, conflicts_with = "dry_run")]
-    secret: bool,
+    #[command(flatten)]
+    flags: SecretFlags,
+    /// Keep none of the path's old secrets, so that no undo brings a leaked one back
+    #[arg(long)]
+    forget_old: bool,
 }
 
 impl ConfigSetCommand {
-    fn mark_as_secret(&self, session: &mut CliSession) -> Result<(), CliError> {
-        let parent = self.path.rsplit_once('/').map_or(&*self.path, |(parent, _)| parent);
-        let params = json!({"path": parent, "secrets": [self.path]});
-        // A revert of the mark would let the next value be stored in clear.
-        let options = StartOptions {
-            confirm_within: None,
-            not_before: None,
-            ..self.options.start_options(false)
-        };
-        next_step::run_or_ask(session, &options, |session, start| {
-            run_job(session, "config_schema_set", params.clone(), start)
-        })?;
-        Ok(())
-    }
-
-    pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
+    pub(super) fn run(mut self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let given = job_params::parse_value("VALUE", &self.value)?;
         let warnings = given.ambiguous_number_warnings(&[]);
         let mut parameters = job_params::CliJobParamsByName::from([("value".to_owned(), given)]);
@@ -67,23 +55,28 @@ impl ConfigSetCommand {
         let mut params = params_without_nulls([
             ("path", json!(self.path)),
             ("expect_revision", json!(self.expect_revision)),
+            ("forget_old", json!(self.forget_old.then_some(true))),
         ]);
         // Set `value` directly, because null is a valid value and `params_without_nulls` drops
         // nulls.
         params["value"] = value.transpose()?.unwrap_or_default();
-        if self.secret && !super::preview::is_marked(session, &params)? {
-            self.mark_as_secret(session)?;
+        let value = params["value"].clone();
+        // A whole map that is plain would hide its later secrets from the guess.
+        let plain = self.flags.plain.as_mut().filter(|_| !value.is_object());
+        for paths in self.flags.secret.iter_mut().chain(plain).filter(|it| it.is_empty()) {
+            paths.push(self.path.clone());
         }
         let options = self.options.start_options(self.options.dry_run);
-        let value = params["value"].clone();
-        let set = |session: &mut CliSession, start: &StartOptions| {
-            run_job(session, "config_set", params.clone(), start)
-        };
-        // A request is a record, and only the mark keeps the value out of it.
-        let result = match self.secret {
-            true => next_step::run_or_ask(session, &options, set),
-            false => set(session, &options),
-        };
+        let result = self.flags.answer(session, |session, answers| {
+            let set = |session: &mut CliSession, start: &StartOptions| {
+                run_job(session, "config_set", answers.add_to(params.clone()), start)
+            };
+            // A request is a record, which must not get a value that nobody has said is safe there.
+            match self.flags.secret {
+                Some(_) => next_step::run_or_ask(session, &options, set),
+                None => set(session, &options),
+            }
+        });
         // Only the diff shows that the word is no secret.
         let word = self.value.join(" ");
         if !warnings.is_empty() && value.is_number() && result.as_ref().is_ok_and(is_in_clear) {

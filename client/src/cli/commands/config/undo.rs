@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 /// Undo one change, by default the last, and keep later changes
 ///
 /// Shows the diff and asks for confirmation. If one of its paths has changed since, nothing is
-/// done. Users' passwords, keys, tokens and enabled logins are never restored; warnings say what
-/// was left out.
+/// done. Below `app`, all values and secrets return, or none. Users' passwords, keys, tokens and
+/// enabled logins are never restored; warnings say what was left out.
 #[derive(clap::Args, Clone, Debug)]
 #[command(verbatim_doc_comment)]
 pub struct ConfigUndoCommand {
@@ -29,32 +29,41 @@ pub struct ConfigUndoCommand {
     /// Fail and change nothing if a part of the change cannot be undone
     #[arg(long)]
     strict: bool,
-    /// Also bring back the secrets below `app` that the change replaced or deleted within a day
-    #[arg(long)]
-    secrets: bool,
+    /// With `false`, keep the present secrets below `app`, and restore only the other values
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true")]
+    secrets: Option<bool>,
 }
 
 impl ConfigUndoCommand {
     pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let revision = match self.change.as_deref() {
-            None | Some("last") => fetch_last_revision(session)?,
+            None | Some("last") => fetch_last_revision(session, self.yes)?,
             Some(change) => change.parse().or_else(|_| fetch_job_revision(session, change))?,
         };
         let question = (!self.yes).then_some("Undo it?");
         let params = params_without_nulls([
             ("revision", json!(revision)),
             ("strict", json!(self.strict.then_some(true))),
-            ("secrets", json!(self.secrets.then_some(true))),
+            ("secrets", json!(self.secrets)),
         ]);
         confirm_and_run_without_revision(session, "config_undo", params, question, &self.options)
     }
 }
 
+/// Passes over the changes of freezes, which no undo takes back, and which often follow a bad
+/// change.
 fn last_change(session: &mut CliSession, path: Option<&Value>) -> Result<Value, CliError> {
     let filter = [("path", json!(path)), ("limit", json!(1)), ("bookkeeping", json!(false))];
-    let params = params_without_nulls(filter);
-    let log = super::run_job(session, "config_log", params, &StartOptions::volatile())?;
-    Ok(log.result_output.unwrap_or_default()[0].clone())
+    let mut params = params_without_nulls(filter);
+    loop {
+        let log = super::run_job(session, "config_log", params.clone(), &StartOptions::volatile())?;
+        let last = log.result_output.unwrap_or_default()[0].clone();
+        if !last["name"].as_str().is_some_and(|job| job.starts_with("cluster_freeze_")) {
+            return Ok(last);
+        }
+        params["before"] = last["revision"].clone();
+    }
 }
 
 /// The paths whose log a permit's holder may read. An administrator, who may read even `users`,
@@ -71,7 +80,7 @@ fn permitted_paths(session: &mut CliSession) -> Result<Vec<Value>, CliError> {
     Ok(permits.filter(has_log).filter_map(|it| it["paths"].as_array()).flatten().cloned().collect())
 }
 
-fn fetch_last_revision(session: &mut CliSession) -> Result<u64, CliError> {
+fn fetch_last_revision(session: &mut CliSession, is_unseen: bool) -> Result<u64, CliError> {
     let mut changes = Vec::new();
     for path in permitted_paths(session)? {
         changes.push(last_change(session, Some(&path))?);
@@ -83,7 +92,13 @@ fn fetch_last_revision(session: &mut CliSession) -> Result<u64, CliError> {
     let revision = last["revision"].as_u64().filter(|revision| *revision > 1);
     let revision = revision.ok_or_else(|| CliError::usage("nothing has changed yet"))?;
     let user = last["user"].as_str().unwrap_or_default();
-    session.print_note_to_stderr(&format!("the last change is revision {revision}, by {user}"));
+    let found = format!("the last change is revision {revision}, by {user}");
+    if is_unseen && session.client()?.state()?["user"] != user {
+        let hint =
+            format!("to undo another user's change, name it: tiebeam config undo {revision}");
+        return Err(CliError::Failed { message: found, hint: Some(hint) });
+    }
+    session.print_note_to_stderr(&found);
     Ok(revision)
 }
 
