@@ -124,8 +124,8 @@ pub const SETTINGS: [Setting; 15] = [
         section: "login",
         key: "password_chars_min",
         kind: SettingType::Int(1, 128),
-        default: "1",
-        about: "Characters that a new password must have; one with fewer than 12 gets a warning",
+        default: "8",
+        about: "Characters that a new password must have",
     },
     Setting {
         section: "login",

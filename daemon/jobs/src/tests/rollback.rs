@@ -53,14 +53,14 @@ fn a_rollback_never_restores_revoked_access() {
     let mut cluster = Cluster::with_sample_data();
     let keys = json!({"username": "alice", "authorized_keys": ["k1", "k2"]});
     cluster.exec("admin", "user_modify", keys).assert_ok();
-    let password = json!({"username": "alice", "password": "old"});
+    let password = json!({"username": "alice", "password": "old-word"});
     cluster.exec("alice", "user_passwd", password).assert_ok();
     let then = cluster.state.revision;
 
     let out = json!({"username": "alice", "login_enabled": false, "group": "monitor",
         "authorized_keys": ["k2", "k3"]});
     cluster.exec("admin", "user_modify", out).assert_ok();
-    let newer = json!({"username": "alice", "password": "new"});
+    let newer = json!({"username": "alice", "password": "new-word"});
     cluster.exec("admin", "user_passwd", newer).assert_ok();
     let hash = cluster.state.credentials.get("alice").cloned();
     let ended = roll_back(&mut cluster, then, "users").assert_ok();
@@ -86,7 +86,8 @@ fn a_rollback_skips_root_and_a_recreated_user() {
     let mut cluster = Cluster::with_sample_data();
     let then = cluster.state.revision;
     cluster.exec("admin", "user_delete", json!({"username": "alice"})).assert_ok();
-    let other = json!({"username": "alice", "userid": 7000, "group": "monitor", "password": "x"});
+    let other =
+        json!({"username": "alice", "userid": 7000, "group": "monitor", "password": "any-word"});
     cluster.exec("admin", "user_create", other).assert_ok();
     let keys = json!({"username": "root", "authorized_keys": ["k"]});
     cluster.exec("root", "user_modify", keys).assert_ok();
@@ -99,7 +100,7 @@ fn a_rollback_skips_root_and_a_recreated_user() {
 #[test]
 fn the_last_administrator_survives_a_rollback() {
     let mut cluster = Cluster::new();
-    let bob = json!({"username": "bob", "userid": 1002, "group": "exaadm", "password": "x"});
+    let bob = json!({"username": "bob", "userid": 1002, "group": "exaadm", "password": "any-word"});
     cluster.exec("admin", "user_create", bob).assert_ok();
     cluster.exec("bob", "user_delete", json!({"username": "admin"})).assert_ok();
     let params = json!({"revision": 1});

@@ -11,7 +11,7 @@ use tiebeam_proto::Outcome::{Declined, Failed, Ok as Well};
 const SECRET: &str = "user_init of alice";
 
 fn init_alice(cluster: &mut Cluster, secret: &str) -> super::cluster::AppliedJobResult {
-    let params = json!({"name": "alice", "one_time_secret": secret, "password": "p1"});
+    let params = json!({"name": "alice", "one_time_secret": secret, "password": "first-word"});
     cluster.exec_job("alice", &USER_INIT, params)
 }
 
@@ -35,7 +35,7 @@ fn a_user_is_created_initialised_modified_and_deleted() {
     assert_ne!(cluster.state.user_entry_revision("alice"), before, "old tokens must end");
     init_alice(&mut cluster, SECRET).assert_outcome(Declined, "wrong, used or too old");
 
-    let mine = json!({"username": "alice", "password": "p2"});
+    let mine = json!({"username": "alice", "password": "second-word"});
     cluster.exec("alice", "user_passwd", mine.clone()).assert_ok();
     assert_eq!(cluster.value("users/alice/credential"), Some(json!(2)));
     let info = cluster.exec("alice", "user_info", json!({"username": "alice"})).assert_ok().output;
@@ -43,7 +43,7 @@ fn a_user_is_created_initialised_modified_and_deleted() {
     assert_eq!(info.get("credential"), None);
     let other = cluster.exec("alice", "user_info", json!({"username": "admin"}));
     other.assert_outcome(Declined, "alice may not");
-    let other = json!({"username": "admin", "password": "x"});
+    let other = json!({"username": "admin", "password": "any-word"});
     cluster.exec("alice", "user_passwd", other).assert_outcome(Declined, "alice may not");
 
     let out = json!({"username": "alice", "login_enabled": false});
@@ -117,7 +117,7 @@ fn the_last_administrator_cannot_be_removed() {
             for swapped in [false, true] {
                 let mut cluster = Cluster::new();
                 let bob = json!({"username": "bob", "userid": 1002, "group": "exaadm",
-                    "password": "x"});
+                    "password": "any-word"});
                 cluster.exec("admin", "user_create", bob).assert_ok();
                 let prepare = |cluster: &Cluster, (job, params): &(&str, serde_json::Value)| {
                     cluster.prepare("root", find_job(job).unwrap(), params.clone()).unwrap()
@@ -143,7 +143,7 @@ fn the_last_administrator_cannot_be_removed() {
 #[test]
 fn an_administrator_does_not_become_root() {
     let mut cluster = Cluster::new();
-    let password = json!({"username": "root", "password": "x"});
+    let password = json!({"username": "root", "password": "any-word"});
     let keys = json!({"username": "root", "authorized_keys": ["ssh-ed25519 x"]});
     cluster.exec("admin", "user_passwd", password.clone()).assert_outcome(Declined, "only root");
     cluster.exec("admin", "user_modify", keys).assert_outcome(Declined, "only root");

@@ -229,9 +229,6 @@ pub(crate) fn check_new_password(params: &Params) -> Result<(), RpcError> {
     Ok(())
 }
 
-/// Recommended minimum length. A shorter password can be brute-forced if its hash leaks.
-const ADVISED_CHARS: u64 = 12;
-
 /// Checks the length of a new password and hashes it.
 async fn hash_new_password(run: &Run, password: String) -> Result<String, JobError> {
     let least = tiebeam_core::config::general_settings::integer_setting(
@@ -239,16 +236,9 @@ async fn hash_new_password(run: &Run, password: String) -> Result<String, JobErr
         "login",
         "password_chars_min",
     );
-    match password.chars().count() as u64 {
-        chars if chars < least => {
-            return Err(JobError::Failed(format!(
-                "`password` needs {least} characters (login.password_chars_min)"
-            )));
-        }
-        ..ADVISED_CHARS => {
-            run.warn(format!("the password has fewer than {ADVISED_CHARS} characters"))
-        }
-        _ => {}
+    if (password.chars().count() as u64) < least {
+        let why = format!("`password` needs {least} characters (login.password_chars_min)");
+        return Err(JobError::Failed(why));
     }
     run.secrets().hash_password(password).await
 }
