@@ -10,7 +10,6 @@ use crate::node_address::NodeAddress;
 use crate::{Client, ClientBuilder};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 
 /// The node's socket, unless `TIEBEAM_SOCKET` names another.
@@ -76,10 +75,7 @@ impl ClientBuilder {
         let none = Overrides::default();
         let sources = ClientConnectionSettingSources::from_process(&none)?;
         let target = resolve_target(&none, &sources)?;
-        if let Some(warning) = target.ignored_login_warning(&none, &sources) {
-            // A closed standard error must not end the caller's program.
-            let _ = writeln!(std::io::stderr(), "tiebeam: warning: {warning}");
-        }
+        target.refuse_ignored_login(&none, &sources)?;
         Ok(target.into_client_builder())
     }
 }
@@ -355,23 +351,30 @@ pub fn resolve_target(
 }
 
 impl ClusterConnectionTarget {
-    pub(crate) fn ignored_login_warning(
+    /// A socket would ignore the login, and give the system user's rights, which may be root's.
+    /// Only the flag `--socket` says that the variables are not meant.
+    pub(crate) fn refuse_ignored_login(
         &self,
         options: &Overrides,
         env: &ClientConnectionSettingSources,
-    ) -> Option<String> {
-        self.socket.as_ref()?;
+    ) -> Result<(), Error> {
+        let has = |name: &str| options.socket.is_none() && env.variables.contains_key(name);
         let logins = [
-            ("token", self.token_file.is_some()),
-            ("password", self.password_file.is_some()),
+            ("token", options.token_file.is_some() || has("TOKEN_FILE")),
+            ("password", options.password_file.is_some() || has("PASSWORD_FILE")),
             ("certificate", self.certificate.is_some()),
-            ("user name", options.user.is_some() || env.variables.contains_key("USER")),
+            ("user name", options.user.is_some() || has("USER")),
         ];
-        let (login, _) = logins.into_iter().find(|(_, is_given)| *is_given)?;
-        Some(format!(
-            "a socket ignores the {login}, so this call has your system user's rights: give --url \
-             and --ca, or TIEBEAM_URL and TIEBEAM_CA, to use the {login}"
-        ))
+        match logins.into_iter().find(|(_, is_given)| *is_given && self.socket.is_some()) {
+            None => Ok(()),
+            Some((login, _)) => Err(Error::Settings {
+                message: format!("a {login} is given, but no URL to use it with"),
+                hint: Some(format!(
+                    "give --url and --ca, or TIEBEAM_URL and TIEBEAM_CA. To act as your system \
+                     user on the socket, leave out the {login}"
+                )),
+            }),
+        }
     }
 
     /// A builder for this target.

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import warnings
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -19,7 +18,7 @@ def find_cluster(environ: Mapping[str, str]) -> tuple[dict[str, Any], str | None
     """Returns the constructor's arguments, and the socket path if the local socket is used.
 
     Raises:
-        ValueError: Neither variables, nor a login, nor a socket name a cluster.
+        ValueError: Nothing names a cluster, or a login is given without a URL.
     """
     if environ.get("TIEBEAM_URL") or environ.get("TIEBEAM_DEV"):
         return _from_variables(environ), None
@@ -32,10 +31,9 @@ def find_cluster(environ: Mapping[str, str]) -> tuple[dict[str, Any], str | None
     if not Path(socket).exists():
         raise ValueError("no cluster is named: give `urls`, set TIEBEAM_URL, or run tiebeam login")
     if ignored := [name for name in _LOGIN_VARIABLES if environ.get(name)]:
-        warnings.warn(
-            f"a socket ignores {' and '.join(ignored)}, so this client has your system user's "
-            "rights: set TIEBEAM_URL and TIEBEAM_CA to use that login",
-            stacklevel=3,
+        raise ValueError(
+            f"{' and '.join(ignored)} needs TIEBEAM_URL and TIEBEAM_CA. To act as your system user "
+            "on the socket, unset it"
         )
     return {"urls": "https://localhost", "learn": False}, socket
 

@@ -51,20 +51,12 @@ impl CliSession {
             // another cluster. Leave it unset for a unix socket, because calls over a socket need
             // no login.
             self.login_cluster = target.login_cluster.clone().filter(|_| target.socket.is_none());
-            self.warn_once(target.ignored_login_warning(&self.options.overrides(), &environment));
+            target.refuse_ignored_login(&self.options.overrides(), &environment)?;
             self.members = NodeAddressCacheFile::for_target(&target);
             target.urls.extend(self.members.iter().flat_map(NodeAddressCacheFile::addresses));
             self.client = Some(target.into_client(&self.options)?);
         }
         self.client.clone().ok_or(CliError::Call(Error::NoAddress))
-    }
-
-    /// `tiebeam render` makes a new client after each failure.
-    fn warn_once(&self, warning: Option<String>) {
-        static WARNED: std::sync::Once = std::sync::Once::new();
-        if let Some(text) = warning {
-            WARNED.call_once(|| self.print_warnings(vec![text]));
-        }
     }
 
     /// A new client for a command that runs for months. It learns the other nodes' addresses.
@@ -76,7 +68,7 @@ impl CliSession {
         let environment =
             connection_target::ClientConnectionSettingSources::from_process(&overrides)?;
         let target = connection_target::resolve_target(&overrides, &environment)?;
-        self.warn_once(target.ignored_login_warning(&overrides, &environment));
+        target.refuse_ignored_login(&overrides, &environment)?;
         // A proxy answers the pings for a frozen node, so only this limit leads to another one.
         let builder = target.into_client_builder().answer_within(std::time::Duration::from_secs(5));
         let client = builder.retry_for(self.options.retry_timeout()).build()?;
