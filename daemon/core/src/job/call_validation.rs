@@ -283,7 +283,8 @@ pub fn check_options_fit_job(
 }
 
 /// Validates a job's parameters. The error names the unknown, missing or ill-typed parameter. Null
-/// counts as absent. A mandatory parameter may be replaced by one of its declared `substitutes`.
+/// counts as absent, unless it resets a field. A mandatory parameter may be replaced by one of its
+/// declared `substitutes`.
 pub fn check_params(
     declaration: &Declaration,
     given: &Map<String, Value>,
@@ -294,6 +295,7 @@ pub fn check_params(
             return Err(unknown_param_error(declaration, name));
         };
         if value.is_null() && param.kind != ParamType::Object {
+            params.extend(param.is_resettable.then(|| (name.clone(), Value::Null)));
             continue;
         }
         // Check the nesting depth again, although the request parser already limits it. If an

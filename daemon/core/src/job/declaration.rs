@@ -140,6 +140,8 @@ pub struct Param {
     /// JSON pointers to the parts of the parameter's value in which every scalar must be a string.
     pub strings: &'static [&'static str],
     pub allowed: AllowedValues,
+    /// Whether the job sees a null. It then resets a field that it keeps if it is not given.
+    pub is_resettable: bool,
     /// Whether the field of the job's struct can hold a value. A plug-in's job has no struct.
     pub fits_field: Option<fn(&Value) -> bool>,
 }
@@ -169,6 +171,7 @@ impl Param {
             about,
             strings,
             allowed,
+            is_resettable: false,
             fits_field: None,
         }
     }
@@ -196,11 +199,20 @@ impl Param {
         Param { allowed: AllowedValues::OneOf(words), ..self }
     }
 
+    /// Lets null reset the field of an existing entry.
+    #[must_use]
+    pub const fn resettable(self) -> Param {
+        Param { is_resettable: true, ..self }
+    }
+
     fn json_schema(&self) -> Value {
         let mut schema = self.kind.json_schema();
         schema["description"] = json!(self.about);
         if self.secrecy != Redaction::Open {
             schema["writeOnly"] = json!(true);
+        }
+        if self.is_resettable {
+            schema["x-resettable"] = json!(true);
         }
         if !self.strings.is_empty() {
             schema["x-strings"] = json!(self.strings);

@@ -66,7 +66,7 @@ async fn check(run: &Run, step: Step) -> Result<(u64, Option<String>), JobError>
     if state.ca.deleted_by(step).is_some_and(is_in_use) {
         return declined(
             "this deletes a CA that has signed the certificate of cert_update, or is in its `ca`: \
-             run cert_update without that CA first",
+             first run cert_update with another `ca`, or with `ca: null`",
         );
     }
     // `prepare` is also the way out if the present CA's key is lost.

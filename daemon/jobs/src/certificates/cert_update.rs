@@ -16,8 +16,9 @@ params! { struct Args<'a> {
     key: &'a str = mandatory(Text).with_secrecy(Redaction::Secret);
     /// the certificate followed by its chain, if any, in PEM format
     cert: &'a str = mandatory(Text);
-    /// the CA certificate that the chain leads to, in PEM format
-    ca: Option<&'a str> = optional(Text);
+    /// the CA certificate that the chain leads to, in PEM format; the present one stays for client
+    /// certificates unless you give null
+    ca: Option<&'a str> = optional(Text).resettable();
     /// true refuses a certificate whose issuer is missing, and false skips the chain check
     verify_cert: Option<bool> = optional(Bool);
     /// accept the certificate even if it does not cover every node's address (default: false)
@@ -74,7 +75,9 @@ async fn cert_update(run: Run) -> Result<Value, JobError> {
     let authority = path(&["ssl", "authority"]);
     match &input.ca {
         Some(ca) => run.set_config(&authority, json!(ca))?,
-        None if run.has_config_path(&authority) => run.remove_config(&authority)?,
+        None if run.params().contains_key("ca") && run.has_config_path(&authority) => {
+            run.remove_config(&authority)?
+        }
         None => {}
     }
     run.set_secret(&path(&["ssl", "key"]), &json!(input.key))?;

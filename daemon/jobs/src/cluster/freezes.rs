@@ -1,17 +1,19 @@
 //! The jobs that add, override, remove and list change freezes. `shared::freezes` has their rule.
 
 use crate::framework::error::{invalid_param, list_some};
-use crate::framework::params::{Strings, params};
+use crate::framework::params::{Strings, params, with_kept_fields};
 use crate::shared::approvals;
 use crate::shared::wildcards;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::access::user_name_reuse::account_creation_revision;
 use tiebeam_core::config::path::path;
+use tiebeam_core::config::schema_index::overlapping_schemas;
 use tiebeam_core::freezes::{Freeze, Override, SECTION};
 use tiebeam_core::job::declaration::{Caller, Declaration, ExecutionMode, Params};
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{ConfigPath, State, feature_level, schedules};
+use tiebeam_proto::record::Mode;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::{ErrorCode, RpcError};
 
@@ -23,20 +25,20 @@ const LENGTH_MAX_S: i64 = 90 * DAY_S;
 const NAMED_MAX: usize = 5;
 
 params! { struct AddArgs<'a> {
-    /// the freeze's name; a freeze of this name is replaced
+    /// the freeze's name
     name: &'a str = mandatory(Name);
     /// the frozen paths, in app or templates
-    paths: Strings<'a> = optional(Lines);
+    paths: Strings<'a> = optional(Lines).resettable();
     /// the frozen jobs: those of plug-ins, and those that act on databases, devices, files or nodes
-    jobs: Strings<'a> = optional(Lines);
+    jobs: Strings<'a> = optional(Lines).resettable();
     /// the seconds for which the freeze lasts, at most 90 days
     for_s: Option<i64> = optional(Int).with_range(1, LENGTH_MAX_S);
     /// the end, such as 2027-01-11T09:00:00+01:00, in place of `for_s`
     until: Option<&'a str> = optional(Line);
     /// the beginning (default: now)
-    from: Option<&'a str> = optional(Line);
+    from: Option<&'a str> = optional(Line).resettable();
     /// the group that may override the freeze, beside the administrators
-    group: Option<&'a str> = optional(Name);
+    group: Option<&'a str> = optional(Name).resettable();
 }}
 
 params! { struct OverrideArgs<'a> {
@@ -66,8 +68,9 @@ pub(crate) static ADD: Job = Job {
         summary: "Freeze paths or jobs for a time",
         description: "A job that begins during the freeze is declined if it is in `jobs`, or \
             changes a value in `paths`. Undo, rollback and revert always pass. This job needs a \
-            reason, which everybody can read. It waits for changes of `paths` that are under way, \
-            and returns `{name, from, until}`.",
+            reason, which everybody can read. A freeze of this name that has not ended keeps each \
+            field that you do not give, and null resets one. The job waits for changes of `paths` \
+            that are under way, and returns `{name, from, until}`.",
         params: AddArgs::PARAMS,
         examples: &[r#"{"name": "sale", "paths": ["app/shop"], "for_s": 259200}"#],
         locks: |_, params| {
@@ -172,8 +175,20 @@ fn period(args: &AddArgs<'_>, now: Time) -> Result<(Time, Time), RpcError> {
     Ok((from, until))
 }
 
+/// The call with the fields that a freeze keeps until it has ended.
+fn whole_call(state: &State, now: Time, given: &Params) -> Params {
+    let args = AddArgs::read(given);
+    let stored = find(state, args.name).ok().filter(|old| now < old.until).map(|old| {
+        let until = args.for_s.is_none().then_some(old.until);
+        json!({"paths": old.paths, "jobs": old.jobs, "group": old.group,
+               "from": old.from, "until": until})
+    });
+    with_kept_fields(given, stored.unwrap_or_default())
+}
+
 /// The freeze that the parameters describe, without its author and reason.
-fn new_freeze(state: &State, now: Time, params: &Params) -> Result<Freeze, RpcError> {
+fn new_freeze(state: &State, now: Time, given: &Params) -> Result<Freeze, RpcError> {
+    let params = &whole_call(state, now, given);
     let args = AddArgs::read(params);
     let (paths, jobs) = (frozen_paths(params)?, args.jobs.to_vec());
     if paths.is_empty() && jobs.is_empty() {
@@ -187,7 +202,10 @@ fn new_freeze(state: &State, now: Time, params: &Params) -> Result<Freeze, RpcEr
         }
     }
     // A freeze of a mistyped list would be accepted, and would freeze nothing.
-    paths.iter().try_for_each(|path| wildcards::refuse(&state.config, "paths", path))?;
+    AddArgs::read(given)
+        .paths
+        .iter()
+        .try_for_each(|it| wildcards::refuse(&state.config, "paths", it))?;
     if paths.iter().any(|it| it.contains(',') && !exists(state, it)) {
         let error = invalid_param("paths", "a path has `,`, and there is no value at it");
         return Err(error.hint(
@@ -249,15 +267,34 @@ async fn add(run: Run) -> Result<Value, JobError> {
     if run.config().children(&[SECTION]).count() > FREEZES_MAX {
         return Err(JobError::Failed(format!("there are {FREEZES_MAX} freezes: remove one first")));
     }
-    let absent = Vec::from_iter(freeze.paths.iter().filter(|it| !exists(&state, it)));
-    if !absent.is_empty() {
-        run.warn(format!(
-            "no value is at {} yet: check the spelling",
-            list_some(&absent, NAMED_MAX)
-        ));
-    }
+    refuse_unknown_paths(&run, &freeze)?;
     warn_of_planned_work(&run, &state, &freeze);
     Ok(json!({"name": name, "from": freeze.from, "until": freeze.until}))
+}
+
+/// A freeze of a mistyped path would stop nothing. Nobody could answer the refusal of a schedule's
+/// run, whose other paths must be frozen all the same.
+fn refuse_unknown_paths(run: &Run, freeze: &Freeze) -> Result<(), JobError> {
+    let state = run.state();
+    let frozen =
+        find(&state, AddArgs::read(run.params()).name).map(|old| old.paths).unwrap_or_default();
+    let is_known = |text: &&String| {
+        let at = ConfigPath::from_unchecked(text);
+        let has_schema = overlapping_schemas(&state.config, &at).iter().any(|(covered, schema)| {
+            let mut names = at.segments().skip(covered.depth());
+            names.try_fold(&**schema, |part, name| part["properties"].get(&*name)).is_some()
+        });
+        at.depth() == 1 || exists(&state, text) || has_schema || frozen.contains(text)
+    };
+    let unknown = Vec::from_iter(freeze.paths.iter().filter(|it| !is_known(it)));
+    let own = run.environment().own_job();
+    if unknown.is_empty() || own.is_some_and(|job| job.record.mode == Mode::Scheduled) {
+        return Ok(());
+    }
+    Err(JobError::Failed(format!(
+        "`paths`: there is no value or schema at {}. Check the spelling, or freeze the path above",
+        list_some(&unknown, NAMED_MAX)
+    )))
 }
 
 fn warn_of_planned_work(run: &Run, state: &State, freeze: &Freeze) {

@@ -138,6 +138,10 @@ impl Entry<'_> {
             Section::Advice => define("advice"),
             _ => fields,
         };
+        // An entry replaces the stored one, so its job must keep no field of that.
+        for param in self.section.job().declaration.params.iter().filter(|it| it.is_resettable) {
+            params.as_object_mut().map(|all| all.entry(param.name).or_insert(Value::Null));
+        }
         if let Some(param) = self.section.name_param() {
             params[param] = json!(name);
         }

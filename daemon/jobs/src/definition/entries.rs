@@ -85,7 +85,8 @@ pub(super) async fn set_all(apply: &Apply<'_>, section: Section) -> Result<(), J
 /// The entry's parameters as its job reads them, so that `role=web` equals `[role=web]`.
 fn checked_form(state: &State, entry: &Entry<'_>, fields: &Value) -> Option<Value> {
     let filled = secrets::replace(fields, |at, _| secrets::stand_in(entry, at));
-    let params = check_params(&entry.section.job().declaration, &entry.params(filled)).ok()?;
+    let mut params = check_params(&entry.section.job().declaration, &entry.params(filled)).ok()?;
+    params.retain(|_, value| !value.is_null());
     match entry.section {
         Section::Templates => serde_json::to_value(parse_template(&params).ok()?).ok(),
         Section::Schedules => {

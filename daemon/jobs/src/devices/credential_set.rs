@@ -1,7 +1,7 @@
 //! `credential_set`: stores a credential for BMCs, ssh or programs.
 
 use super::registry_edit::{self, DeviceRegistryEditSummary};
-use crate::framework::params::params;
+use crate::framework::params::{params, with_kept_fields};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config::path::path;
@@ -21,8 +21,8 @@ params! { struct Args<'a> {
     user: &'a str = mandatory(Line);
     /// a password, or a private key for ssh
     secret: &'a str = mandatory(Text).with_secrecy(Redaction::Password);
-    /// allow use with IPMI, where passwords can be guessed (default: false)
-    ipmi: bool = optional(Bool);
+    /// allow use with IPMI, where passwords can be guessed (default: as before, or false)
+    ipmi: bool = optional(Bool).resettable();
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -46,7 +46,8 @@ pub(crate) fn set_credential(
     params: &Params,
 ) -> Result<DeviceRegistryEditSummary, RpcError> {
     let Args { name, user, secret, .. } = Args::read(params);
-    let ipmi = Args::read(params).ipmi;
+    let stored = registry.credentials.get(name).map(|old| json!({"ipmi": old.ipmi}));
+    let ipmi = Args::read(&with_kept_fields(params, stored.unwrap_or_default())).ipmi;
     check_name("name", name)?;
     if user.is_empty() || user.contains(':') || (ipmi && user.len() > IPMI_BYTES_MAX.0) {
         return Err(RpcError::invalid(
@@ -67,7 +68,9 @@ async fn credential_set(run: Run) -> Result<Value, JobError> {
     let args = Args::read(run.params());
     registry_edit::edit_copy_and_track_reads(&run, set_credential)?;
     let at = path(&["credentials", args.name]);
-    run.set_config(&at, json!({"user": args.user, "ipmi": args.ipmi}))?;
+    let stored = run.get_config(&at).map(|old| json!({"ipmi": old["ipmi"]}));
+    let ipmi = Args::read(&with_kept_fields(run.params(), stored.unwrap_or_default())).ipmi;
+    run.set_config(&at, json!({"user": args.user, "ipmi": ipmi}))?;
     // Rewrite the secret even if it is unchanged. Nodes pause their logins after a BMC has rejected
     // a credential, and the new config revision makes them try again at once.
     run.set_secret_even_if_unchanged(&at.child("secret"), &json!(args.secret))?;

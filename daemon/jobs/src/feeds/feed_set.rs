@@ -1,7 +1,7 @@
 //! `feed_set`: creates a feed, or changes its fields.
 
 use super::feed_config::{self, NotificationFeedFilter, NotificationFormat, configured_feeds};
-use crate::framework::params::params;
+use crate::framework::params::{params, with_kept_fields};
 use crate::{Job, JobError, Run};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -133,7 +133,7 @@ fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>
     let given = json!({
         "as": form,
         "receiver": shown,
-        "what": updated_feed_filter(state, params, form)?,
+        "what": updated_feed_filter(state, params, form),
         "authority": args.authority.filter(|it| !it.is_empty()),
         "from": args.from.filter(|it| !it.is_empty()),
         "after": after,
@@ -239,23 +239,17 @@ fn feed_position_after_skip(state: &State, params: &Params) -> Result<Option<u64
 }
 
 /// Returns the record filter to store in the feed's field `what`, or null to keep the stored
-/// filter. If the new filter omits `parts` (whether child jobs get their own messages), the stored
-/// value of `parts` is kept.
-fn updated_feed_filter(
-    state: &State,
-    params: &Params,
-    form: NotificationFormat,
-) -> Result<Value, RpcError> {
-    let mut what = Args::read(params).what.cloned().unwrap_or_default();
-    let parts = match configured_feeds(state).get(feed_config::feed_name_param(params)) {
-        None => form.is_human_readable().then_some(false),
-        Some(_) if what.is_null() => None,
-        Some(stored) => stored.what.parts,
+/// filter. Each key that the call lacks stays.
+fn updated_feed_filter(state: &State, params: &Params, form: NotificationFormat) -> Value {
+    let Args { name, what, .. } = Args::read(params);
+    let stored = match state.config.get_by_segments(&[SECTION, name]) {
+        Some(_) if what.is_none() => return Value::Null,
+        Some(feed) => feed.to_redacted_value()["what"].take(),
+        None if form.is_human_readable() => json!({"parts": false}),
+        None if what.is_none() => return Value::Null,
+        None => Value::Null,
     };
-    if let Some(parts) = parts.filter(|_| what["parts"].is_null()) {
-        what["parts"] = json!(parts);
-    }
-    Ok(what)
+    with_kept_fields(what.and_then(Value::as_object).unwrap_or(&Params::new()), stored).into()
 }
 
 async fn feed_set(run: Run) -> Result<Value, JobError> {

@@ -82,12 +82,22 @@ pub const fn declare<T: Field>(mut param: Param, field: &'static str, help: &'st
 pub fn check_readable(declaration: &Declaration, params: &Params) -> Result<(), JobError> {
     for param in declaration.params {
         if let (Some(fits), Some(value)) = (param.fits_field, params.get(param.name))
+            && !value.is_null()
             && !fits(value)
         {
             return Err(JobError::Failed(format!("`{}` cannot be read: see job_help", param.name)));
         }
     }
     Ok(())
+}
+
+/// A call for an entry that exists, with the entry's `stored` fields in place of those that the
+/// call lacks. A null has no such place, so its field gets the default.
+pub(crate) fn with_kept_fields(given: &Params, stored: Value) -> Params {
+    let mut all = if let Value::Object(fields) = stored { fields } else { Params::new() };
+    all.extend(given.clone());
+    all.retain(|_, value| !value.is_null());
+    all
 }
 
 /// The type of a field. Most borrow, so that a read copies no secret and no long list.

@@ -69,11 +69,29 @@ fn reject_cron_extensions(pattern: &str) -> Result<(), RpcError> {
     Ok(())
 }
 
+fn is_restricted(field: &str) -> bool {
+    !matches!(field, "*" | "?")
+}
+
+/// Refuses a step on `*` as the day or the weekday, if the other one is restricted. cronie then
+/// wants both to fit, and Kubernetes either, except that both read `*/1` as `*`.
+pub(super) fn check_steps(pattern: &str) -> Result<(), RpcError> {
+    let fields = Vec::from_iter(pattern.split_whitespace());
+    let [.., day, _, weekday] = fields[..] else { return Ok(()) };
+    let has_step = |field: &str| field.split(',').any(|part| part.starts_with(['*', '?', '/']));
+    if is_restricted(day) && is_restricted(weekday) && (has_step(day) || has_step(weekday)) {
+        let why = "it restricts both day and weekday, one by a step on `*`, which schedulers read \
+                   in different ways";
+        return Err(RpcError::invalid(CRON.name, why)
+            .hint("write `*` in that field, or a range such as 1-31/2 to run when either fits"));
+    }
+    Ok(())
+}
+
 /// Warnings for a pattern that other schedulers read differently.
 pub(super) fn warnings(pattern: &str) -> Vec<&'static str> {
     let fields = Vec::from_iter(pattern.split_whitespace());
     let [.., day, _, weekday] = fields[..] else { return Vec::new() };
-    let is_restricted = |field: &str| !matches!(field, "*" | "?");
     let mut days_of_week = weekday.split(',').filter_map(|part| part.split('/').next());
     let mut warnings = Vec::new();
     if is_restricted(day) && is_restricted(weekday) {

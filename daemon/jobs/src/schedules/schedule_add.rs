@@ -1,12 +1,13 @@
-//! `schedule_add`: creates or replaces a schedule.
+//! `schedule_add`: creates or changes a schedule.
 
 use super::cron_pattern::{self, CRON, CronPattern, ZONE};
 use super::schedule_config::{self, SECRETS_KEY, ScheduleConfig, all_schedules, name_param};
-use crate::framework::params::params;
+use crate::framework::params::{params, with_kept_fields};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
 use tiebeam_core::config::path::path;
+use tiebeam_core::config::tree::sealed_ciphertext;
 use tiebeam_core::job::call_validation::check_params;
 use tiebeam_core::job::declaration::{Caller, Declaration, Params};
 use tiebeam_core::job::deferred::START_WINDOW_S;
@@ -29,14 +30,14 @@ params! { struct Args<'a> {
     /// the name of the job to run
     job: &'a str = mandatory(Line);
     /// that job's parameters, at most 4 KiB
-    params: Option<&'a Params> = optional(Dict);
-    zone: Option<&'a str> = ZONE;
+    params: Option<&'a Params> = optional(Dict).resettable();
+    zone: Option<&'a str> = ZONE.resettable();
     /// a run that cannot begin within this many seconds times out (default: 3600)
-    start_within_s: u64 = optional(Int).with_range(1, YEAR_S), default START_WINDOW_S;
+    start_within_s: u64 = optional(Int).with_range(1, YEAR_S).resettable(), default START_WINDOW_S;
     /// the deadline of each run, in seconds (default: that of the job)
-    deadline_s: Option<u64> = optional(Int).with_range(1, YEAR_S);
-    /// add it as a paused schedule (default: false)
-    paused: bool = optional(Bool);
+    deadline_s: Option<u64> = optional(Int).with_range(1, YEAR_S).resettable();
+    /// whether the schedule is paused (default: false)
+    paused: bool = optional(Bool).resettable();
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -44,16 +45,25 @@ pub(crate) static JOB: Job = Job {
         name: "schedule_add",
         summary: "Run a job by a cron pattern, or change such a schedule",
         description: "Each run is a job of yours, so you can schedule only what you may run. A \
-            schedule of the same name is replaced. Secret parameters are encrypted. Returns \
+            schedule that exists keeps each field that you do not give, and null resets one. Its \
+            `params` stay only with the same job. Secret parameters are encrypted, and \
+            `{secret: withheld}` keeps one of your own schedule. Returns \
             `{next, times}`: the first due time in UTC, and the first three.",
         params: Args::PARAMS,
         examples: &[r#"{"name": "df", "cron": "30 2 * * *", "job": "command_run",
             "params": {"argv": ["/usr/bin/df"]}}"#],
         precheck: check_schedule_params,
-        state_check: check_caller_may_run,
+        state_check: |state, caller, params| {
+            let call = whole_call(state, caller.user, params);
+            // Only the job can open a secret that stays.
+            match kept_secret_names(&call).is_empty() {
+                true => check_caller_may_run(state, caller, &call),
+                false => Ok(()),
+            }
+        },
         extra_secrets: |state, params| match parse_scheduled_job(state, params) {
             Ok((job, params)) if job.secret_param_names(state, &params).is_empty() => Vec::new(),
-            _ => vec!["params"],
+            _ => Vec::from_iter(Args::read(params).params.map(|_| "params")),
         },
         ..schedule_config::MODIFY
     },
@@ -131,6 +141,9 @@ pub(crate) fn write_schedule(
     let pattern = CronPattern::parse(&schedule.cron, &schedule.zone, &zones)?;
     run.depend_on(&path(&[SECTION]));
     let state = run.state();
+    if stored_schedule(&state, name).is_none_or(|old| old.cron != schedule.cron) {
+        cron_pattern::check_steps(&schedule.cron)?;
+    }
     cron_pattern::warnings(&schedule.cron).into_iter().for_each(|warning| run.warn(warning));
     let mut others = all_schedules(&state);
     others.retain(|(other, _)| other != name);
@@ -147,38 +160,81 @@ pub(crate) fn write_schedule(
     Ok(pattern.next_after(run.clock().now()).filter(|_| !schedule.paused))
 }
 
-/// A parameter that the caller has left out returns to its default, which is easy to miss.
-fn warn_of_replacement(run: &Run, name: &str, old: &ScheduleConfig, new: &ScheduleConfig) {
-    let [old, new] = [json!(old), json!(new)];
-    let fields =
-        ["cron", "zone", "job", "params", "user", "paused", "start_within_s", "deadline_s"];
-    let changed = fields.into_iter().filter(|field| old[field] != new[field]);
-    let changes = Vec::from_iter(changed.map(|field| match field {
-        "params" => "`params`".to_owned(),
-        _ => format!("`{field}` from {} to {}", old[field], new[field]),
-    }));
-    if !changes.is_empty() {
-        run.warn(format!("this replaces the schedule {name}, and changes {}", changes.join(", ")));
+fn stored_schedule(state: &State, name: &str) -> Option<ScheduleConfig> {
+    state.config.parse(&[SECTION, name])
+}
+
+/// The call with the fields that the schedule keeps. Its secrets are placeholders.
+fn whole_call(state: &State, user: &str, given: &Params) -> Params {
+    let args = Args::read(given);
+    let old = stored_schedule(state, args.name).filter(|old| old.is_accessible_to(state, user));
+    let stored = old.map(|old| {
+        let params = (old.job == args.job).then(|| old.params_without_secrets());
+        json!({"params": params, "zone": old.zone, "paused": old.paused,
+               "start_within_s": old.start_within_s, "deadline_s": old.deadline_s})
+    });
+    with_kept_fields(given, stored.unwrap_or_default())
+}
+
+fn kept_secret_names(call: &Params) -> Vec<String> {
+    let params = Args::read(call).params.into_iter().flatten();
+    params.filter(|(_, value)| **value == withheld()).map(|(name, _)| name.clone()).collect()
+}
+
+fn withheld() -> Value {
+    json!({"secret": "withheld"})
+}
+
+/// Puts the stored secrets in the places of their placeholders. Whoever saves a schedule owns it,
+/// and could make it show them, so they stay only with their owner and their job.
+fn open_kept_secrets(run: &Run, call: &mut Params) -> Result<(), JobError> {
+    let (state, names) = (run.state(), kept_secret_names(call));
+    if names.is_empty() {
+        return Ok(());
     }
+    let args = Args::read(run.params());
+    let is_same = stored_schedule(&state, args.name)
+        .is_some_and(|old| old.job == args.job && old.is_owned_by(&state, run.caller()));
+    let entry = state.config.get_by_segments(&[SECTION, args.name]).filter(|_| is_same);
+    let sealed = entry.and_then(|it| it.leaf_child_value(SECRETS_KEY)).and_then(sealed_ciphertext);
+    let stored = sealed.map(|it| run.secrets().open(it)).transpose()?.unwrap_or_default();
+    let declined = |name: &str| {
+        JobError::Declined(format!(
+            "give the secret `{name}` in `params` again: it stays only with the schedule's owner \
+             and job, and only as a secret"
+        ))
+    };
+    for name in &names {
+        call["params"][name] = stored.get(name).ok_or_else(|| declined(name))?.clone();
+    }
+    let (job, params) = parse_scheduled_job(&state, call)?;
+    let secret = job.secret_param_names(&state, &params);
+    names
+        .iter()
+        .find(|name| !secret.contains(&name.as_str()))
+        .map_or(Ok(()), |it| Err(declined(it)))
 }
 
 async fn schedule_add(run: Run) -> Result<Value, JobError> {
-    let args = Args::read(run.params());
     let state = run.state();
     let name = name_param(run.params());
-    let old = state.config.get_by_segments(&[SECTION, name]);
-    let old = old.and_then(|entry| entry.parse::<ScheduleConfig>());
-    if old.as_ref().is_some_and(|old| !old.is_accessible_to(&state, run.caller())) {
+    if stored_schedule(&state, name).is_some_and(|it| !it.is_accessible_to(&state, run.caller())) {
         let why = format!("another user has a schedule {name}; choose another name");
         return Err(JobError::Declined(why));
     }
-    let (job, mut params) = parse_scheduled_job(&state, run.params())?;
+    let mut call = whole_call(&state, run.caller(), run.params());
+    open_kept_secrets(&run, &mut call)?;
+    if call != *run.params() {
+        check_caller_may_run(&state, run.caller_and_time(), &call)?;
+    }
+    let args = Args::read(&call);
+    let (job, mut params) = parse_scheduled_job(&state, &call)?;
     let mut secrets = Params::new();
     for name in job.secret_param_names(&state, &params) {
-        let secret = params.insert(name.to_owned(), json!({"secret": "withheld"}));
+        let secret = params.insert(name.to_owned(), withheld());
         secrets.insert(name.to_owned(), secret.unwrap_or_default());
     }
-    let when = (cron_pattern::pattern_param(run.params()), cron_pattern::zone_param(run.params()));
+    let when = (args.cron, cron_pattern::zone_param(&call));
     let schedule = ScheduleConfig {
         start_within_s: args.start_within_s,
         deadline_s: args.deadline_s,
@@ -186,9 +242,6 @@ async fn schedule_add(run: Run) -> Result<Value, JobError> {
         ..ScheduleConfig::new_owned_by_caller(&run, when, job.name, &params)
     };
     let next = write_schedule(&run, name, &schedule)?;
-    if let Some(old) = &old {
-        warn_of_replacement(&run, name, old, &schedule);
-    }
     if !secrets.is_empty() {
         run.set_secret(&path(&[SECTION, name, SECRETS_KEY]), &Value::Object(secrets))?;
     }

@@ -27,6 +27,7 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"cron": "30 2 * * *"}"#],
         precheck: |params| {
             cron_pattern::check_pattern(cron_pattern::pattern_param(params))?;
+            cron_pattern::check_steps(cron_pattern::pattern_param(params))?;
             parse_after_time(params)?;
             Ok(())
         },

@@ -307,6 +307,9 @@ fn a_certificate_is_checked_and_its_key_sealed() {
     assert!(!serde_json::to_string(&cluster.state).unwrap().contains("canary"));
     let params = json!({"key": "other\n", "cert": "CERT2\n"});
     cluster.exec("admin", "cert_update", params).assert_ok();
+    assert_eq!(cluster.value("ssl/authority"), Some(json!("CA\n")));
+    let params = json!({"key": "other\n", "cert": "CERT2\n", "ca": null});
+    cluster.exec("admin", "cert_update", params).assert_ok();
     assert_eq!(cluster.value("ssl/authority"), None);
     for name in ["cert", "ca"] {
         let mut bundle = json!({"key": "key\n", "cert": "CERT\n"});

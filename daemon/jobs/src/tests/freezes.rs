@@ -109,8 +109,15 @@ fn run_case(case: u64) -> (u64, u64) {
     let mut dice = SplitMixRng::new(case);
     let mut cluster = Cluster::with_sample_data();
     let count = 1 + dice.below(3);
+    // Only a path with a value can be frozen. The calls then begin without these values.
+    let value = json!({"a": {"x": 0, "y": 0}, "a-b": 0, "b": {"x": 0}});
+    cluster.exec("root", "config_merge", json!({"path": "app", "value": value})).assert_ok();
     let freezes =
         Vec::from_iter((0..count).map(|at| add_freeze(&mut cluster, &mut dice, &format!("f{at}"))));
+    for path in ["app/a", "app/a-b", "app/b"] {
+        let state = &mut cluster.state;
+        state.config = state.config.without_path(&parse_path(path), state.revision).unwrap();
+    }
     let (mut declined, mut passed) = (0, 0);
     for _ in 0..STEPS {
         let call = generate_call(&mut dice, cluster.state.revision);
@@ -195,7 +202,8 @@ fn a_namesake_neither_lifts_a_freeze_nor_ends_its_overrides() {
         .exec("root", "cluster_freeze_add", add(1))
         .assert_outcome(Outcome::Failed, "another name");
     let wider = json!({"name": "sale", "paths": ["app/web", "app/wbe"], "for_s": 600});
-    let warnings = cluster.exec("root", "cluster_freeze_add", wider).assert_ok().warnings;
-    assert_eq!(warnings, ["no value is at app/wbe yet: check the spelling"]);
+    cluster.exec("root", "cluster_freeze_add", wider).assert_outcome(Outcome::Failed, "app/wbe");
+    let longer = json!({"name": "sale", "for_s": 600});
+    cluster.exec("root", "cluster_freeze_add", longer).assert_ok();
     assert_eq!(cluster.value("freezes/sale/overrides").unwrap()[0]["user"], "root");
 }
