@@ -117,6 +117,8 @@ pub const FREEZES: u32 = 23;
 /// From this feature level on, every master stores the marks that a change of values gives, and a
 /// revert keeps them. Old secrets are kept for 30 days, and a job can drop them.
 pub const SECRET_ANSWERS: u32 = 24;
+/// From this feature level on, every node checks the formats of a schema that asks for that.
+pub const SCHEMA_FORMATS: u32 = 24;
 
 /// The level of the previous release. Below it a master runs only what an upgrade or a running
 /// service needs, so no other job compares the cluster's level with one up to here.

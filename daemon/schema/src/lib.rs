@@ -7,6 +7,7 @@
 //! may be a secret.
 
 mod expectation;
+pub mod keywords;
 pub mod limits;
 mod meter;
 mod opaque_branches;
@@ -20,6 +21,8 @@ use meter::{Counted, Metered};
 use serde_json::{Value, json};
 
 type Validator = jsonschema::Validator<Metered>;
+type Options<'a> =
+    jsonschema::ValidationOptions<'a, std::sync::Arc<dyn jsonschema::Retrieve>, Metered>;
 
 /// The URI under which the root schema is registered while a subschema is evaluated.
 const ROOT_SCHEMA_URI: &str = "urn:tiebeam:schema";
@@ -41,8 +44,18 @@ pub struct JsonSchemaViolation {
     pub expected_of_secret: String,
 }
 
+fn checks_formats(schema: &Value) -> bool {
+    schema[keywords::CHECK_FORMATS] == true
+}
+
+/// Without `has_formats`, the schema's draft decides whether formats are checked.
+fn options<'a>(has_formats: bool) -> Options<'a> {
+    let options = jsonschema::options_for();
+    if has_formats { options.should_validate_formats(true) } else { options }
+}
+
 fn compile(schema: &Value) -> Option<Validator> {
-    jsonschema::options_for().build(schema).ok()
+    options(checks_formats(schema)).build(schema).ok()
 }
 
 /// A schema that is ready for many values.
@@ -88,7 +101,7 @@ pub fn first_subschema_violation(
     pointer: &str,
     value: &Value,
 ) -> Result<Result<Option<JsonSchemaViolation>, InvalidJsonSchema>, Exceeded> {
-    let pruned = prune_to_subschema(schema, pointer);
+    let (has_formats, pruned) = (checks_formats(schema), prune_to_subschema(schema, pointer));
     let schema = pruned.as_ref().unwrap_or(schema);
     let subschema =
         json!({ "$ref": format!("{ROOT_SCHEMA_URI}#{}", encode_uri_fragment(pointer)) });
@@ -96,7 +109,7 @@ pub fn first_subschema_violation(
         let found = first_violation(schema, value, |schema| {
             let registry = jsonschema::Registry::new().add(ROOT_SCHEMA_URI, schema);
             let registry = registry.and_then(|registry| registry.prepare()).ok()?;
-            jsonschema::options_for().with_registry(&registry).build(&subschema).ok()
+            options(has_formats).with_registry(&registry).build(&subschema).ok()
         })?;
         Ok(found.map(|violation| {
             let rule = violation.rule.strip_prefix("/$ref").unwrap_or(&violation.rule).to_owned();

@@ -39,6 +39,7 @@ const SEPARABLE: &[&str] = &[
     "readOnly",
     "writeOnly",
     "secret",
+    tiebeam_schema::keywords::CHECK_FORMATS,
 ];
 /// From 2^53 on, a float and an integer can have one hash and different values.
 const EXACT_BELOW: f64 = 9_007_199_254_740_992.0;

@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tiebeam_proto::path::escape;
 use tiebeam_proto::record::Change;
+pub use tiebeam_schema::keywords;
 use tiebeam_schema::{JsonSchemaViolation, limits};
 
 /// Groups that exist from the first revision on, with their ids.

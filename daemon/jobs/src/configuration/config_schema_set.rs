@@ -1,6 +1,6 @@
 //! `config_schema_set`: sets the JSON Schema of a path below `app`.
 
-use crate::framework::error::invalid_param;
+use crate::framework::error::{invalid_param, list_some};
 use crate::framework::params::{Strings, params};
 use crate::shared::app_config_writes::check_app_path;
 use crate::shared::config_path_permits::{
@@ -9,11 +9,13 @@ use crate::shared::config_path_permits::{
 use crate::shared::{secret_marks, wildcards};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
+use tiebeam_core::config::validation::keywords;
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::job::path_lock::PathLock;
-use tiebeam_core::{ConfigPath, ConfigTree, config};
+use tiebeam_core::{ConfigPath, ConfigTree, State, config, feature_level};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::limits::CONFIG_LIMITS;
+use tiebeam_proto::nearest::nearest;
 
 params! { struct Args<'a> {
     /// the path that the schema applies to, below `app`, such as app/web
@@ -101,7 +103,9 @@ async fn config_schema_set(run: Run) -> Result<Value, JobError> {
         }
         Some(schema) => {
             check_schema(&args.path, schema)?;
-            secret_marks::replacing(&config, [(args.path, Some(schema.clone()))].into())
+            check_keywords(schema)?;
+            let schema = checking_formats(&run.state(), schema.clone());
+            secret_marks::replacing(&config, [(args.path, Some(schema))].into())
         }
         None => {
             let permitted = permitted_paths(&run, MARK_SECRETS);
@@ -122,6 +126,36 @@ async fn config_schema_set(run: Run) -> Result<Value, JobError> {
     secret_marks::write(&run, &schemas)?;
     check_size_of_marks(&run, &[MARK_SECRETS], &secrets)?;
     Ok(json!(run.config_changes()))
+}
+
+/// Refuses the keywords of a new schema that would check nothing.
+pub(crate) fn check_keywords(schema: &Value) -> Result<(), JobError> {
+    let unknown = keywords::without_effect(schema);
+    let Some(first) = unknown.first() else { return Ok(()) };
+    let remedy = match nearest(first, keywords::known()) {
+        _ if *first == "secret" => "`secret` takes true or false, without quotes".to_owned(),
+        Some(meant) => format!("Did you mean `{meant}`?"),
+        None => "The keys of a map belong below `properties`".to_owned(),
+    };
+    Err(JobError::Failed(format!(
+        "`schema` has a keyword that would check nothing: {}. A keyword of your own needs the \
+         prefix `x-`. {remedy}",
+        list_some(&unknown, 20)
+    )))
+}
+
+/// A new schema as it is stored.
+pub(crate) fn checking_formats(state: &State, mut schema: Value) -> Value {
+    if keywords::has_format(&schema)
+        && let Some(rules) = schema.as_object_mut()
+    {
+        if state.feature_level >= feature_level::SCHEMA_FORMATS {
+            rules.entry(keywords::CHECK_FORMATS).or_insert(true.into());
+        } else {
+            rules.remove(keywords::CHECK_FORMATS);
+        }
+    }
+    schema
 }
 
 /// Checks a schema that a caller gives.

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use tiebeam_core::config::path::path;
 use tiebeam_core::config::schema_index::overlapping_schemas;
 use tiebeam_core::config::tree::sealed_secret_digest;
-use tiebeam_core::config::validation::check_schema_limits;
+use tiebeam_core::config::validation::{check_schema_limits, keywords};
 use tiebeam_core::job::call_validation::check_params;
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{ConfigPath, ConfigTree, State};
@@ -28,12 +28,22 @@ pub(super) fn below(at: &ConfigPath, within: &ConfigPath) -> ConfigPath {
 }
 
 /// The definition's schemas with the marks that they inherit, and what stays of the `pruned` ones.
-fn wanted_schemas(config: &ConfigTree, definition: &Definition<'_>, pruned: &[String]) -> Schemas {
+fn wanted_schemas(state: &State, definition: &Definition<'_>, pruned: &[String]) -> Schemas {
+    let wanted = |entry: &Entry<'_>| match has_new_rules(&state.config, entry) {
+        true => config_schema_set::checking_formats(state, entry.fields.clone()),
+        false => entry.fields.clone(),
+    };
     let pruned = pruned.iter().map(|name| (name, None));
     let listed = definition.entries(Section::Schemas).iter();
-    let all = pruned.chain(listed.map(|entry| (&entry.name, Some(entry.fields.clone()))));
+    let all = pruned.chain(listed.map(|entry| (&entry.name, Some(wanted(entry)))));
     let all = all.map(|(name, schema)| (ConfigPath::from_unchecked(name), schema));
-    secret_marks::replacing(config, all.collect())
+    secret_marks::replacing(&state.config, all.collect())
+}
+
+/// A stored schema keeps its meaning while its definition stays, also when it gets a mark.
+fn has_new_rules(config: &ConfigTree, entry: &Entry<'_>) -> bool {
+    let stored = secret_marks::stored_at(config, &ConfigPath::from_unchecked(&entry.name));
+    secret_marks::rules(stored.as_ref()) != secret_marks::rules(Some(entry.fields))
 }
 
 /// State with the definition's schemas, which decide what is a secret.
@@ -46,7 +56,7 @@ pub(super) fn preview(state: &State, definition: &Definition<'_>) -> State {
         pruned.extend(names.filter(|name| is_own(name) && owners.obstacle(name).is_none()));
     }
     let mut config = state.config.clone();
-    for (covered, schema) in wanted_schemas(&state.config, definition, &pruned) {
+    for (covered, schema) in wanted_schemas(state, definition, &pruned) {
         let at = Section::Schemas.stored_path(covered.as_str());
         let changed = match schema {
             Some(schema) => config.set(&at, &json!(schema.to_string()), 0),
@@ -99,13 +109,13 @@ pub(super) fn check_no_overlap(definition: &Definition<'_>) -> Result<(), RpcErr
 pub(super) fn set_all(apply: &Apply<'_>) -> Result<(), JobError> {
     let (stored, entries) = (&apply.run.state().config, apply.definition.entries(Section::Schemas));
     let pruned = apply.unlisted(Section::Schemas, entries.iter().map(|entry| &entry.name));
-    let schemas = wanted_schemas(stored, apply.definition, &pruned);
+    let schemas = wanted_schemas(&apply.run.state(), apply.definition, &pruned);
     let mut changed = Vec::new();
     for entry in entries {
         let covered = ConfigPath::from_unchecked(&entry.name);
         let schema = schemas[&covered].as_ref().unwrap_or(entry.fields);
         if apply.exported(entry) != Some(schema) {
-            check_schema(entry, &covered).map_err(|error| entry.failure(error))?;
+            check_schema(stored, entry, &covered).map_err(|error| entry.failure(error))?;
             changed.push((entry, covered, schema));
         }
     }
@@ -133,9 +143,20 @@ fn clear_value_error(at: &ConfigPath) -> JobError {
     ))
 }
 
-fn check_schema(entry: &Entry<'_>, covered: &ConfigPath) -> Result<(), JobError> {
+fn check_schema(
+    stored: &ConfigTree,
+    entry: &Entry<'_>,
+    covered: &ConfigPath,
+) -> Result<(), JobError> {
     check_params(&config_schema_set::JOB.declaration, &entry.params(entry.fields.clone()))?;
-    config_schema_set::check_schema(covered, entry.fields)
+    config_schema_set::check_schema(covered, entry.fields)?;
+    // The rules leave out the marks, and so also a new `secret: "true"`.
+    let unknown = |schema: &Value| keywords::without_effect(schema).len();
+    let known = secret_marks::stored_at(stored, covered).as_ref().map_or(0, unknown);
+    match has_new_rules(stored, entry) || unknown(entry.fields) > known {
+        true => config_schema_set::check_keywords(entry.fields),
+        false => Ok(()),
+    }
 }
 
 fn set_value(apply: &Apply<'_>, entry: &Entry<'_>) -> Result<(), JobError> {
