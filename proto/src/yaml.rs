@@ -6,11 +6,11 @@
 //! tags, duplicate keys and a second document. Valid JSON is parsed as JSON, in which `1e5` is a
 //! number. The input is untrusted, so the parser never panics.
 
-mod ambiguous_scalars;
 mod json_parser;
 mod node_builder;
 mod plain;
 mod serde_deserializer;
+mod spelling;
 mod syntax_hints;
 
 pub use plain::plain;
@@ -160,6 +160,11 @@ pub fn count_documents(text: &str) -> usize {
     node_builder::count_documents(text.strip_prefix('\u{feff}').unwrap_or(text))
 }
 
+/// The numbers of the documents that have more than comments.
+pub fn documents_with_content(text: &str) -> Vec<usize> {
+    node_builder::documents_with_content(text.strip_prefix('\u{feff}').unwrap_or(text))
+}
+
 /// Parses one of several documents. They are numbered from 1.
 ///
 /// # Errors
@@ -173,7 +178,7 @@ pub fn read_document(text: &str, number: usize) -> Result<Option<Node>, YamlErro
 
 /// Parses one value as typed on the command line or in the console. Input that starts with a
 /// bracket or a quote is YAML. Otherwise a single word is a plain scalar, and several words are a
-/// string.
+/// string. Call [`Node::check_typed`] once the expected strings are known.
 ///
 /// # Errors
 /// Fails if the input starts like YAML but is invalid.
@@ -188,7 +193,17 @@ pub fn read_value(text: &str) -> Result<Node, YamlError> {
     // Do not parse a value that starts with `{<` as a YAML map. On the command line, `{< FILE}` is
     // a placeholder for the content of a file.
     if text.starts_with(['{', '[', '"', '\'']) && !text.starts_with("{<") {
-        return Ok(read(text)?.unwrap_or_else(|| scalar(Ok(Value::Null))));
+        let node = read(text)?.unwrap_or_else(|| scalar(Ok(Value::Null)));
+        // YAML would drop the end of `"Blue" #2` as a comment.
+        if !text.trim_end().ends_with(['}', ']', '"', '\'']) {
+            return Err(Place::at_end_of(text).error_here("text follows the closing mark"));
+        }
+        return Ok(node);
+    }
+    // A very small float is printed as `1e-7`, which is a string in YAML.
+    let float = text.parse::<serde_json::Number>().ok();
+    if let Some(number) = float.filter(|it| it.is_f64() && it.to_string() == text) {
+        return Ok(scalar(Ok(number.into())));
     }
     let is_word = !text.is_empty() && !text.contains(char::is_whitespace);
     Ok(scalar(if is_word { plain(text) } else { Ok(text.into()) }))

@@ -91,7 +91,7 @@ fn parse(words: Vec<&str>, job: &JobDescription) -> (String, Value) {
     assert_eq!(spare, [""; 0]);
     let (bare, rest) = job_words::name_bare_words(&words[count..], job, &params);
     for (name, word) in bare {
-        let value = job_params::parse_value(name, std::slice::from_ref(word)).unwrap();
+        let value = job_params::parse_word(name, word, &job.parameters[name]).unwrap();
         params.insert(name.to_owned(), value);
     }
     params.extend(job_params::parse_inline_params(rest).unwrap());

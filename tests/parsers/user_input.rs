@@ -54,7 +54,7 @@ pub fn parsers() -> Vec<Parser> {
 fn read_yaml(input: &[u8]) -> bool {
     let Ok(text) = tiebeam_proto::text::decode(input) else { return false };
     let Ok(Some(node)) = yaml::read(&text) else { return false };
-    node.warnings_for_ambiguous_numbers(&text, &["/base"]);
+    let _ = (node.check_numbers(&text), node.check_typed());
     node.to_value().is_ok()
 }
 
@@ -63,7 +63,7 @@ fn read_parameters(input: &[u8]) -> bool {
     let Ok(parameters) = job_params::parse_inline_params(&words) else { return false };
     parameters.into_iter().all(|(name, mut given)| {
         given.keep_scalars_as_strings(&["/rack".to_owned()]);
-        given.ambiguous_number_warnings(&[]);
+        given.doubt = None;
         given.into_value(&name).is_ok()
     })
 }

@@ -19,6 +19,19 @@ pub(super) fn count_documents(text: &str) -> usize {
     events.filter(|(event, _)| matches!(event, Event::DocumentStart(..))).count()
 }
 
+pub(super) fn documents_with_content(text: &str) -> Vec<usize> {
+    let mut parser = Parser::new_from_str(text);
+    let mut events = std::iter::from_fn(|| Some(parser.next_event()?.ok()?.0));
+    let firsts = std::iter::from_fn(|| {
+        events.find(|event| matches!(event, Event::DocumentStart(..)))?;
+        Some(events.next())
+    });
+    let is_empty =
+        |event: &Event<'_>| matches!(event.scalar(), Some(("" | "~", ScalarStyle::Plain)));
+    let filled = (1..).zip(firsts).filter(|(_, first)| !first.as_ref().is_some_and(is_empty));
+    filled.map(|(number, _)| number).collect()
+}
+
 /// Reads the document with this number, or else the only one; `None` if there is nothing in it.
 pub(super) fn parse_yaml_document(
     text: &str,

@@ -1,36 +1,28 @@
-//! Warns of a parameter's name without a value.
-//!
-//! Such a parameter is null, which most jobs take as "not given". For `nodes` or `path` that means
-//! everything. It is not refused, because a script may leave a variable empty on purpose.
+//! Refuses a parameter that a script's empty variable has left without a value. Most jobs would
+//! take it as "not given", and for `nodes` or `path` that means everything.
 
 use super::job_params::CliJobParamsByName;
+use crate::cli::output::cli_error::CliError;
 use crate::job_description::JobDescription;
 
-/// One warning for each blank parameter that the job would accept.
-pub fn warnings(parameters: &CliJobParamsByName, job: &JobDescription) -> Vec<String> {
-    let mut warnings = Vec::new();
-    for (name, given) in parameters {
-        let Some(declared) = job.parameters.get(name) else { continue };
+/// Checks all parameters of a call.
+///
+/// # Errors
+/// Names the first blank parameter.
+pub fn refuse(parameters: &CliJobParamsByName, job: &JobDescription) -> Result<(), CliError> {
+    for (name, given) in parameters.iter().filter(|it| job.parameters.contains_key(it.0)) {
+        let is_root = name == "path" && given.value == "" && job.kind != "read";
         // `params` has the parameters of another job, such as the one that a schedule runs.
-        if name == "params" {
-            let blank = given.blank_keys().into_iter();
-            warnings.extend(blank.map(|key| {
-                format!("`{key}` in `params` has no value, so that job takes its default")
-            }));
+        let inner = if name == "params" { given.blank_keys() } else { Vec::new() };
+        let own = (given.is_blank || is_root).then_some(name.as_str());
+        if let Some(blank) = own.or(inner.first().copied()) {
+            return Err(CliError::usage_with_hint(
+                format!("`{blank}` has no value"),
+                format!("if you mean its default, write `{blank}: null`, or leave it out"),
+            ));
         }
-        let takes_null = declared.types.is_empty();
-        let has_substitute = job.substitutes.contains_key(name);
-        if !given.is_blank || declared.mandatory && !takes_null && !has_substitute {
-            continue;
-        }
-        let effect = if takes_null { "gets null" } else { "runs as if it were not given" };
-        warnings.push(format!(
-            "`{name}` has no value, so the job {effect} ({name}: {}). If you mean that, write \
-             `{name}: null`",
-            declared.description
-        ));
     }
-    warnings
+    Ok(())
 }
 
 #[cfg(test)]
@@ -40,30 +32,26 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_a_missing_value_gets_a_warning() {
-        let text = json!({"type": "str", "desc": "all if not given"});
-        let mandatory = json!({"argv": text, "value": {}});
-        let details = json!(["", mandatory, {"nodes": text, "params": text}]);
+    fn only_a_missing_value_is_refused() {
+        let text = json!({"type": "str"});
+        let details = json!(["", {"argv": text}, {"nodes": text, "params": text, "path": text}]);
         let job = JobDescription::from_details("command_run", &details);
-        for (line, expected) in [
-            (&["nodes:"][..], Some("`nodes` has no value, so the job runs as if")),
-            (&["nodes:", "argv:", "x"], Some("(nodes: all if not given)")),
-            (&["{argv: x, nodes: }"], Some("`nodes` has no value")),
-            (&["argv: x\nnodes:\n"], Some("`nodes` has no value")),
-            (&["value:"], Some("so the job gets null")),
-            (&["params:", "{nodes: , batch: null}"], Some("`nodes` in `params`")),
+        for (line, blank) in [
+            (&["nodes:"][..], Some("nodes")),
+            (&["nodes:", "argv:", "x"], Some("nodes")),
+            (&["{argv: x, nodes: }"], Some("nodes")),
+            (&["argv: x\nnodes:\n"], Some("nodes")),
+            (&["params:", "{nodes: , batch: null}"], Some("nodes")),
+            (&["path:", ""], Some("path")),
             (&["nodes:", "null"], None),
             (&["nodes:", "~"], None),
             (&["{nodes: null}"], None),
-            (&["nodes:", ""], None),
-            (&["value:", "{a: }"], None),
-            (&["argv:"], None),
-            (&["unknown:"], None),
+            (&["argv:", ""], None),
         ] {
             let words = Vec::from_iter(line.iter().map(|word| (*word).to_owned()));
-            let found = warnings(&parse_inline_params(&words).unwrap(), &job);
-            assert_eq!(found.len(), usize::from(expected.is_some()), "{line:?}: {found:?}");
-            assert!(found.concat().contains(expected.unwrap_or_default()), "{found:?}");
+            let found = refuse(&parse_inline_params(&words).unwrap(), &job).err();
+            let expected = blank.map(|name| format!("`{name}` has no value"));
+            assert_eq!(found.map(|error| error.to_string()), expected, "{line:?}");
         }
     }
 }

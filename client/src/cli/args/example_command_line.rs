@@ -1,9 +1,9 @@
 //! Formats a job's example parameters as a command line. The module `job_params` does the reverse.
 
-use super::job_params::{is_bare_word, parse_value};
+use super::job_params::{is_bare_word, parse_word};
 use super::normalise_argv::normalise_arguments;
 use super::{job_flags, job_words};
-use crate::JobDescription;
+use crate::job_description::{JobDescription, Parameter};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ pub fn format_with_flags(job: &JobDescription, params: &Value, root: &clap::Comm
     let spellings = BTreeMap::from_iter(job.parameters.keys().zip(job_flags::spellings(job, root)));
     let mut words = Vec::new();
     let bare = job_words::positional(job).into_iter().map_while(|name| {
-        let word = to_word(params.get(name)?);
+        let word = to_word(params.get(name)?, &job.parameters[name]);
         (is_bare_word(&word) && !job.parameters.contains_key(&word)).then_some((name, word))
     });
     let (bare_names, bare_words): (Vec<_>, Vec<_>) = bare.unzip();
@@ -35,9 +35,10 @@ pub fn format_with_flags(job: &JobDescription, params: &Value, root: &clap::Comm
         let Some(value) = params.get(name).filter(|_| !bare_names.contains(&name.as_str())) else {
             continue;
         };
-        let (flag, word) = (spellings[name].clone(), to_word(value));
-        if !flag.starts_with("--") {
-            last.extend([flag, to_flow_yaml(value)]);
+        let (flag, word) = (spellings[name].clone(), to_word(value, &job.parameters[name]));
+        // Only YAML's quotes keep a line break out of the command.
+        if !flag.starts_with("--") || word.contains('\n') {
+            last.extend([format!("{name}:"), to_flow_yaml(value)]);
         } else if *value == true && job.parameters[name].types == ["boolean"] {
             words.push(flag);
         } else if word.starts_with('-') || word.ends_with(':') {
@@ -51,12 +52,8 @@ pub fn format_with_flags(job: &JobDescription, params: &Value, root: &clap::Comm
 }
 
 /// A string needs YAML's quotes only if the command line would read it as something else.
-fn to_word(value: &Value) -> String {
-    let is_plain = |text: &&str| {
-        !text.is_empty()
-            && !text.contains('\n')
-            && parse_value("", &[(*text).to_owned()]).is_ok_and(|read| read.value == *value)
-    };
+fn to_word(value: &Value, declared: &Parameter) -> String {
+    let is_plain = |text: &&str| parse_word("", text, declared).is_ok_and(|it| it.value == *value);
     value.as_str().filter(is_plain).map_or_else(|| to_flow_yaml(value), str::to_owned)
 }
 

@@ -40,6 +40,21 @@ impl ArgumentFileReader for CachingArgumentFileReader {
     }
 }
 
+/// Reads a text file of one line without its line end, which an editor or `echo` has added.
+#[derive(Debug, Default)]
+pub struct WithoutLineEnd(CachingArgumentFileReader);
+
+impl ArgumentFileReader for WithoutLineEnd {
+    fn read(&mut self, name: &str) -> Result<Vec<u8>, CliError> {
+        let content = self.0.read(name)?;
+        let text = tiebeam_proto::text::decode(&content).unwrap_or_default();
+        Ok(match Vec::from_iter(text.lines().take(2))[..] {
+            [line] => line.into(),
+            _ => content,
+        })
+    }
+}
+
 /// Reads a file, or standard input for `-`, up to `bytes_max` bytes. The `limited` argument names
 /// the limit's subject in the error message, such as "a request".
 ///
@@ -76,7 +91,9 @@ pub fn expand_file_placeholders(
 ) -> Result<(), CliError> {
     for given in into.values_mut() {
         if expand_value_placeholders(&mut given.value, contents)? {
+            let doubt = given.doubt.take();
             *given = CliJobParamValue::from_json(std::mem::take(&mut given.value));
+            given.doubt = doubt;
         }
     }
     Ok(())

@@ -4,7 +4,7 @@
 //! it as `--param`, and gets its meaning afterwards.
 
 use super::job_params::{
-    CliJobParamsByName, is_bare_word, is_param_key, merge_params, parse_value,
+    CliJobParamsByName, is_bare_word, is_param_key, merge_params, parse_value, parse_word,
 };
 use super::job_words::find_job;
 use crate::JobDescription;
@@ -114,10 +114,7 @@ pub fn parse(
             params.insert(name.clone(), parse_value(name, &[format!("{earlier},{value}")])?);
             continue;
         }
-        merge_params(
-            &mut params,
-            [(name.clone(), parse_value(name, &[value.to_owned()])?)].into(),
-        )?;
+        merge_params(&mut params, [(name.clone(), parse_word(name, value, declared)?)].into())?;
     }
     Ok((params, spare))
 }

@@ -12,12 +12,13 @@
 //! * A value that begins with `{`, `[`, `"` or `'` is YAML. Any other value of one line is a YAML
 //!   plain scalar: number, boolean, null or text. A text with `: `, ` #` or several lines (a
 //!   certificate) is taken as it is; give it as one word.
-//! * A name without a value is null, and gets a warning. An empty word is the empty text.
+//! * A name without a value is refused later. An empty word is the empty text.
 //!
 //! Parsing reads no files and does not contact the cluster. File placeholders are expanded and
 //! types are coerced afterwards.
 
 use crate::cli::output::cli_error::CliError;
+use crate::job_description::Parameter;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -31,7 +32,9 @@ pub struct CliJobParamValue {
     /// The spelling of a plain scalar. For `8.10`, `value` is the number 8.1 and this is `8.10`.
     pub text: Option<String>,
     /// The parsed YAML node, which keeps the spelling, and its source text.
-    source: Option<(Node, Rc<str>)>,
+    source: Option<(Node, Source)>,
+    /// Why the value is refused, unless its declared type says what was meant.
+    pub doubt: Option<String>,
     /// The error to report if the value cannot be represented in JSON, such as an integer with 25
     /// digits. It is ignored if the job declares the parameter as a string.
     pub error: Option<String>,
@@ -39,20 +42,37 @@ pub struct CliJobParamValue {
     pub is_blank: bool,
 }
 
+#[derive(Clone, Debug, PartialEq)]
+struct Source {
+    text: Rc<str>,
+    /// Whether the text is a whole document with all parameters, and not a typed value.
+    is_document: bool,
+}
+
 impl CliJobParamValue {
     /// Wraps a JSON value that has no source text.
     pub fn from_json(value: Value) -> CliJobParamValue {
-        CliJobParamValue { value, text: None, source: None, error: None, is_blank: false }
+        CliJobParamValue {
+            value,
+            text: None,
+            source: None,
+            doubt: None,
+            error: None,
+            is_blank: false,
+        }
     }
 
-    fn from_node(node: Node, source: Rc<str>) -> CliJobParamValue {
+    fn from_node(node: Node, source: Source) -> CliJobParamValue {
         let text = node.typed().map(str::to_owned);
         let (value, wrong) = match node.to_value() {
             Ok(value) => (value, None),
             Err(error) => (Value::Null, Some(error.to_string())),
         };
-        let is_blank = is_blank(&node, &source);
-        CliJobParamValue { value, text, source: Some((node, source)), error: wrong, is_blank }
+        let is_blank = is_blank(&node, &source.text);
+        let checked =
+            if source.is_document { node.check_numbers(&source.text) } else { node.check_typed() };
+        let (source, doubt) = (Some((node, source)), checked.err());
+        CliJobParamValue { value, text, source, doubt, error: wrong, is_blank }
     }
 
     /// The keys of a map that nothing follows.
@@ -60,7 +80,7 @@ impl CliJobParamValue {
         let Some((Node { content: Content::Map(members), .. }, source)) = &self.source else {
             return Vec::new();
         };
-        let blank = members.iter().filter(|(_, node)| is_blank(node, source));
+        let blank = members.iter().filter(|(_, node)| is_blank(node, &source.text));
         blank.map(|(name, _)| name.text.as_str()).collect()
     }
 
@@ -73,22 +93,13 @@ impl CliJobParamValue {
         }
     }
 
-    /// Returns a warning for each unquoted word such as `1e5`, which is parsed as a string but may
-    /// have been meant as a number. The JSON pointers in `strings` mark the values that are
-    /// expected to be strings, and these get no warning.
-    pub fn ambiguous_number_warnings(&self, strings: &[String]) -> Vec<String> {
-        let warnings =
-            |(node, source): &(Node, Rc<str>)| node.warnings_for_ambiguous_numbers(source, strings);
-        self.source.as_ref().map(warnings).unwrap_or_default()
-    }
-
     /// Returns the value without coercion. `name` is used in the error message.
     ///
     /// # Errors
     /// The value that the user entered cannot be represented in JSON, such as an integer with 25
-    /// digits.
+    /// digits, or YAML would change it.
     pub fn into_value(self, name: &str) -> Result<Value, CliError> {
-        match self.error {
+        match self.error.or(self.doubt) {
             Some(reason) => Err(CliError::usage(format!("`{name}`: {reason}"))),
             None => Ok(self.value),
         }
@@ -237,16 +248,33 @@ pub fn parse_value(name: &str, words: &[String]) -> Result<CliJobParamValue, Cli
             "quote a string that begins with a bracket or quote: '\"[a\"'",
         )
     })?;
-    let Content::Scalar { value, text: typed } = node.content.clone() else {
-        return Ok(CliJobParamValue::from_node(node, text.into()));
+    let unquoted = match &node.content {
+        Content::Scalar { value, text: typed } if *typed == text => Some(value.clone()),
+        _ => None,
     };
-    if typed != text {
-        return Ok(CliJobParamValue::from_node(node, text.into()));
-    }
+    let source = Source { text: text.as_str().into(), is_document: false };
+    let given = CliJobParamValue::from_node(node, source);
     // Keep the original spelling of an unquoted scalar such as `8.10`, because the job may declare
     // the parameter as a string.
-    let given = CliJobParamValue::from_node(node, text.as_str().into());
-    Ok(CliJobParamValue { text: Some(text), error: value.err(), ..given })
+    Ok(match unquoted {
+        Some(value) => CliJobParamValue { text: Some(text), error: value.err(), ..given },
+        None => given,
+    })
+}
+
+/// Reads the word of a flag, or a bare word. It is no YAML if only a string can be meant.
+///
+/// # Errors
+/// As [`parse_value`].
+pub fn parse_word(
+    name: &str,
+    word: &str,
+    declared: &Parameter,
+) -> Result<CliJobParamValue, CliError> {
+    match declared.is_string() {
+        true => Ok(CliJobParamValue::from_json(word.into())),
+        false => parse_value(name, &[word.to_owned()]),
+    }
 }
 
 /// Reads one YAML mapping.
@@ -270,7 +298,7 @@ pub fn parse_yaml(text: &str) -> Result<CliJobParamsByName, CliError> {
 
 fn yaml_mapping_to_params(node: Node, source: &str) -> Option<CliJobParamsByName> {
     let Content::Map(members) = node.content else { return None };
-    let source = Rc::<str>::from(source);
+    let source = Source { text: source.into(), is_document: true };
     let given = members
         .into_iter()
         .map(|(name, node)| (name.text, CliJobParamValue::from_node(node, source.clone())));

@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 const PATH_LISTS: [(&str, &str); 2] = [("config_schema_set", "secrets"), ("permit_issue", "paths")];
 
 /// Keeps scalars as the user spelled them wherever the job expects strings inside a list or map.
-/// Returns warnings for ambiguous words whose type is not declared.
+/// Returns the warnings about lists of paths.
 pub fn preserve_declared_strings(
     parameters: &mut CliJobParamsByName,
     job: &JobDescription,
@@ -30,11 +30,6 @@ pub fn preserve_declared_strings(
         given.keep_scalars_as_strings(&pointers);
         if PATH_LISTS.contains(&(&job.name, name)) {
             warnings.extend(split_paths(name, &mut given.value));
-        }
-        let is_container = declared.types.iter().all(|kind| ["object", "array"].contains(&&**kind));
-        if is_container && !declared.secret {
-            let found = given.ambiguous_number_warnings(&pointers);
-            warnings.extend(found.into_iter().map(|warning| format!("`{name}`: {warning}")));
         }
     }
     warnings
@@ -84,7 +79,7 @@ fn split_paths(name: &str, value: &mut Value) -> Option<String> {
 }
 
 fn coerce_value(
-    given: CliJobParamValue,
+    mut given: CliJobParamValue,
     declared: &Parameter,
     name: &str,
 ) -> Result<Value, CliError> {
@@ -92,6 +87,21 @@ fn coerce_value(
     if given.error.is_some() {
         let text = given.text.clone().filter(|_| types.iter().any(|wanted| is_string_type(wanted)));
         return text.map_or_else(|| given.into_value(name), |text| Ok(text.into()));
+    }
+    // A declared type leaves one meaning, as of `yes` for a boolean. But `010` may be 8 or 10.
+    let has_one_meaning = match &given.value {
+        Value::Array(_) | Value::Object(_) => false,
+        _ if types.iter().all(|wanted| wanted == "object") => false,
+        value if value.is_i64() => !types.iter().any(|wanted| matches_type(value, wanted)),
+        _ => true,
+    };
+    match given.doubt.take().filter(|_| !has_one_meaning) {
+        Some(_) if declared.secret => {
+            let why = format!("`{name}`: YAML would change a word of it, so put that in quotes");
+            return Err(CliError::usage(why));
+        }
+        Some(why) => return Err(CliError::usage(format!("`{name}`: {why}"))),
+        None => {}
     }
     let is_seconds = name.ends_with("_s") || ["timeout", "volume_move_delay"].contains(&name);
     let is_number = types.iter().any(|it| ["integer", "number"].contains(&&**it));
@@ -137,6 +147,12 @@ fn parse_pairs(text: &str) -> Option<CliJobParamValue> {
 
 fn is_string_type(wanted: &str) -> bool {
     matches!(wanted, "str" | "string")
+}
+
+impl Parameter {
+    pub(crate) fn is_string(&self) -> bool {
+        !self.types.is_empty() && self.types.iter().all(|wanted| is_string_type(wanted))
+    }
 }
 
 /// Strips one trailing newline from a secret, because a secret read from a file usually has one.
@@ -232,23 +248,27 @@ mod tests {
             "argv": {"type": "array", "items": {"type": "string"}},
             "as": {"type": "object", "x-strings": ["/labels"]},
             "value": {},
+            "count": {"type": "integer"},
         }});
-        let names = json!({"argv": {}, "as": {}, "value": {}});
+        let names = json!({"argv": {}, "as": {}, "value": {}, "count": {}});
         let details = json!(["", {}, names, {}, [], [], [], "", "", schema]);
         let job = JobDescription::from_details("job", &details);
-        for (name, word, sent, warnings) in [
-            ("argv", "[/bin/deploy, 1.10, 60]", json!(["/bin/deploy", "1.10", "60"]), 0),
-            ("argv", "010", json!("010"), 0),
-            ("argv", "[1e5]", json!(["1e5"]), 0),
-            ("as", "{labels: {a: 010}, b: 010}", json!({"labels": {"a": "010"}, "b": 8}), 1),
-            ("as", "{labels: {a: 1e5}, b: 1e5}", json!({"labels": {"a": "1e5"}, "b": "1e5"}), 1),
-            ("value", "[1.10, 60]", json!([1.1, 60]), 1),
-            ("value", "1e-3", json!("1e-3"), 1),
-            ("value", "'1e-3'", json!("1e-3"), 0),
+        for (name, word, sent) in [
+            ("argv", "[/bin/deploy, 1.10, 60]", Some(json!(["/bin/deploy", "1.10", "60"]))),
+            ("argv", "010", Some(json!("010"))),
+            ("as", "{labels: {a: 010}, b: 8}", Some(json!({"labels": {"a": "010"}, "b": 8}))),
+            ("as", "{labels: {a: 010}, b: 010}", None),
+            ("as", "b=off", None),
+            ("value", "[1.10, 60]", None),
+            ("value", "no", None),
+            ("value", "1e-3", Some(json!("1e-3"))),
+            ("count", "010", None),
+            ("count", "~", Some(Value::Null)),
         ] {
             let mut given = parse_inline_params(&[format!("{name}:"), word.to_owned()]).unwrap();
-            assert_eq!(preserve_declared_strings(&mut given, &job).len(), warnings, "{word}");
-            assert_eq!(coerce_params(given, &job).unwrap()[name], sent, "{word}");
+            preserve_declared_strings(&mut given, &job);
+            let params = coerce_params(given, &job).ok();
+            assert_eq!(params.map(|mut all| all[name].take()), sent, "{word}");
         }
     }
 

@@ -7,13 +7,10 @@ use crate::cli::args::{blank_params, job_flags, job_words, param_coercion, time_
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::list_formats::CliOutputFormat;
-use crate::cli::output::prompt;
 use crate::cli::session::CliSession;
-use crate::job_description::JobDescription;
 use crate::{Error, ErrorCode, StartOptions, blocking};
 use clap::Args;
 use serde_json::Value;
-use std::io::IsTerminal;
 use std::time::Duration;
 use tiebeam_proto::RpcError;
 
@@ -234,34 +231,17 @@ impl JobInvocationArgs {
         }
         let mut parameters = self.parameters(words)?;
         for (name, word) in bare {
-            let value = job_params::parse_value(name, std::slice::from_ref(word))?;
+            let value = job_params::parse_word(name, word, &job.parameters[name])?;
             job_params::merge_params(&mut parameters, [(name.to_owned(), value)].into())?;
         }
         job_params::merge_params(&mut parameters, flags)?;
-        self.confirm_blank_params(session, &parameters, &job)?;
+        blank_params::refuse(&parameters, &job)?;
         session.print_warnings(param_coercion::preserve_declared_strings(&mut parameters, &job));
         file_placeholders::expand_file_placeholders(&mut parameters, contents)?;
         if name.starts_with("token_") {
             split_token_name(&mut parameters)?;
         }
         param_coercion::coerce_params(parameters, &job)
-    }
-
-    fn confirm_blank_params(
-        &self,
-        session: &CliSession,
-        parameters: &CliJobParamsByName,
-        job: &JobDescription,
-    ) -> Result<(), CliError> {
-        let warnings = blank_params::warnings(parameters, job);
-        let is_harmless = warnings.is_empty() || job.kind == "read" || self.dry_run;
-        session.print_warnings(warnings);
-        // A question that goes into a log would hold a script up unseen.
-        let can_ask = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
-        if is_harmless || !can_ask || prompt::ask_confirmation("Run it anyway?")? {
-            return Ok(());
-        }
-        Err(CliError::Failed { message: "no job was started".to_owned(), hint: None })
     }
 }
 

@@ -1,9 +1,8 @@
-//! Writes values in a form that an import reads back unchanged.
+//! Writes values in a form that the format's readers get back unchanged.
 
-use super::{Format, read};
 use serde_json::{Map, Value};
+use tiebeam_proto::jobfile;
 use tiebeam_proto::path::escape;
-use tiebeam_proto::{jobfile, yaml};
 
 /// A format that can be written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -13,52 +12,48 @@ pub enum ExportFormat {
     Yaml,
     /// JSON
     Json,
-    /// A .env file, which holds only a flat map of strings
+    /// A .env file for a shell, Compose or python-dotenv
     Env,
+    /// A file for `docker run --env-file` or `kubectl --from-env-file`, which has no quotes
+    Docker,
 }
 
-fn needs_double_quotes(text: &str) -> bool {
-    text.contains(['\'', '\\', '\n', '\r'])
-}
-
-/// Whether a shell or Compose would change this value of a `.env` file.
-/// No escape suits all readers.
-pub fn is_expanded(value: &Value) -> bool {
-    value.as_str().is_some_and(|text| needs_double_quotes(text) && text.contains(['$', '`']))
-}
-
-/// Single quotes are preferred, because shells and Compose expand nothing inside them.
-fn env_line(key: &str, value: &Value) -> String {
-    let Some(text) = value.as_str() else { return format!("{key}\n") };
-    let is_plain = |it: char| it.is_ascii_alphanumeric() || "_-./:@,+".contains(it);
-    // With a colon at its end, the line would be a YAML map.
-    if text.chars().all(is_plain) && !text.ends_with(':') {
-        return format!("{key}={text}\n");
+/// Returns `None` if no spelling gives a shell and python-dotenv the same value.
+fn quote(text: &str) -> Option<String> {
+    let is_plain = |it: char| it.is_ascii_alphanumeric() || "_-./:@,+=?%".contains(it);
+    if text.chars().all(is_plain) {
+        return Some(text.to_owned());
     }
-    if !needs_double_quotes(text) {
-        return format!("{key}='{text}'\n");
+    // python-dotenv expands `${…}` and reads `\\` also in single quotes. It turns a carriage
+    // return into a line break, and its older versions miss a closing quote after a backslash.
+    let has_reference = text.split_once("${").is_some_and(|(_, rest)| rest.contains('}'));
+    if has_reference || text.contains('\r') || text.ends_with('\\') {
+        return None;
     }
-    let text = text.replace('\\', "\\\\").replace('"', "\\\"");
-    format!("{key}=\"{}\"\n", text.replace('\n', "\\n").replace('\r', "\\r"))
+    if !text.contains('\'') && !text.contains(r"\\") {
+        return Some(format!("'{text}'"));
+    }
+    let escaped = text.replace('\\', r"\\").replace('"', "\\\"");
+    (!text.contains(['$', '`'])).then(|| format!("\"{escaped}\""))
 }
 
-fn to_text(format: ExportFormat, values: &Map<String, Value>) -> String {
-    match format {
-        ExportFormat::Yaml => jobfile::yaml(&values.clone().into()),
-        ExportFormat::Json => serde_json::to_string_pretty(values).unwrap_or_default() + "\n",
-        ExportFormat::Env => values.iter().map(|(key, value)| env_line(key, value)).collect(),
-    }
-}
-
-fn read_back(format: ExportFormat, text: &str) -> Option<Value> {
-    match format {
-        ExportFormat::Env => Some(read(Format::Env, text.as_bytes()).ok()?.values.into()),
-        ExportFormat::Yaml | ExportFormat::Json => yaml::read(text).ok()??.to_value().ok(),
-    }
-}
-
-fn fits(format: ExportFormat, values: &Map<String, Value>) -> bool {
-    read_back(format, &to_text(format, values)).as_ref().and_then(Value::as_object) == Some(values)
+/// A value is written as `config env` sets it, and null sets nothing.
+fn variable_line(format: ExportFormat, key: &str, value: &Value) -> Option<String> {
+    let text = match value {
+        Value::Null => return Some(String::new()),
+        Value::Array(_) | Value::Object(_) => return None,
+        Value::String(text) => text.clone(),
+        scalar => scalar.to_string(),
+    };
+    // A shell would run a line with any other name as a command.
+    let (others, text) = match format {
+        ExportFormat::Docker if text.contains(['\n', '\r']) => return None,
+        ExportFormat::Docker => ("_.-", text),
+        _ => ("_", quote(&text)?),
+    };
+    let is_name = key.starts_with(|it: char| !it.is_ascii_digit())
+        && key.chars().all(|it| it.is_ascii_alphanumeric() || others.contains(it));
+    (is_name && !text.contains('\0')).then(|| format!("{key}={text}\n"))
 }
 
 /// Returns the file's text.
@@ -66,13 +61,19 @@ fn fits(format: ExportFormat, values: &Map<String, Value>) -> bool {
 /// # Errors
 /// The keys whose names or values the format cannot hold.
 pub fn write(format: ExportFormat, values: &Map<String, Value>) -> Result<String, Vec<String>> {
-    if values.is_empty() || fits(format, values) {
-        return Ok(to_text(format, values));
+    match format {
+        ExportFormat::Yaml => return Ok(jobfile::yaml(&values.clone().into())),
+        ExportFormat::Json => return Ok(format!("{:#}\n", Value::from(values.clone()))),
+        ExportFormat::Env | ExportFormat::Docker => {}
     }
-    let is_unfit = |(key, value): &(&String, &Value)| {
-        !fits(format, &Map::from_iter([((*key).clone(), (*value).clone())]))
-    };
-    Err(values.iter().filter(is_unfit).map(|(key, _)| escape(key).to_string()).collect())
+    let (mut text, mut unfit) = (String::new(), Vec::new());
+    for (key, value) in values {
+        match variable_line(format, key, value) {
+            Some(line) => text.push_str(&line),
+            None => unfit.push(escape(key).to_string()),
+        }
+    }
+    if unfit.is_empty() { Ok(text) } else { Err(unfit) }
 }
 
 #[cfg(test)]
@@ -81,9 +82,28 @@ mod tests {
     use serde_json::json;
 
     #[test]
+    fn a_value_is_quoted_only_if_it_needs_it() {
+        for (value, env, docker) in [
+            (json!("x://h/d?a=1%20"), Some("A=x://h/d?a=1%20\n"), Some("A=x://h/d?a=1%20\n")),
+            (json!(r"a\b$c"), Some("A='a\\b$c'\n"), Some("A=a\\b$c\n")),
+            (json!("one\ntwo"), Some("A='one\ntwo'\n"), None),
+            (json!("it's \"so\""), Some("A=\"it's \\\"so\\\"\"\n"), Some("A=it's \"so\"\n")),
+            (json!("it's `x`"), None, Some("A=it's `x`\n")),
+            (json!("${B}"), None, Some("A=${B}\n")),
+            (json!(80), Some("A=80\n"), Some("A=80\n")),
+            (json!(null), Some(""), Some("")),
+            (json!({}), None, None),
+        ] {
+            let values = Map::from_iter([("A".to_owned(), value)]);
+            assert_eq!(write(ExportFormat::Env, &values).ok().as_deref(), env);
+            assert_eq!(write(ExportFormat::Docker, &values).ok().as_deref(), docker);
+        }
+    }
+
+    #[test]
     fn env_names_each_key_that_it_cannot_hold() {
-        let values = json!({"ok": "it's\r\n\"$x\\", "none": null, "n": 1, "map": {}, "a b": "c"});
+        let values = json!({"ok": "", "list": [], "a.b": "c", "1st": "c"});
         let unfit = write(ExportFormat::Env, values.as_object().unwrap()).unwrap_err();
-        assert_eq!(unfit, ["a b", "map", "n"]);
+        assert_eq!(unfit, ["1st", "a.b", "list"]);
     }
 }

@@ -65,16 +65,19 @@ fn insert(mut map: &mut Map<String, Value>, key: &str, value: String) -> Result<
     }
 }
 
-fn collect(entries: &[Entry], dropped: &str) -> Settings {
+fn collect(all: &[Entry], skipped: &[String], dropped: &str) -> Settings {
+    let bare = |key: &'_ String| key.trim_start_matches('/').to_owned();
+    let skipped = Vec::from_iter(skipped.iter().map(bare));
+    let entries = all.iter().filter(|entry| !skipped.contains(&bare(&entry.key)));
     let mut settings = Settings::default();
-    for Entry { key, value, .. } in entries {
+    for Entry { key, value, .. } in entries.clone() {
         let value = decode(value.as_deref().unwrap_or_default());
         settings.refused.extend(value.as_ref().err().map(|cause| format!("{key} {cause}")));
         settings.refused.extend(insert(&mut settings.values, key, value.unwrap_or_default()).err());
     }
     settings.refused.sort_unstable();
     settings.refused.dedup();
-    let marked = entries.iter().filter(|entry| entry.flags != 0 || entry.lease.is_some());
+    let marked = entries.filter(|entry| entry.flags != 0 || entry.lease.is_some());
     let mut keys = Vec::from_iter(marked.map(|entry| entry.key.clone()));
     if keys.len() > WARNED_KEYS_MAX {
         let more = keys.split_off(WARNED_KEYS_MAX).len();
@@ -86,11 +89,15 @@ fn collect(entries: &[Entry], dropped: &str) -> Settings {
     settings
 }
 
-pub(super) fn consul(text: &str) -> Result<Settings, String> {
-    Ok(collect(&parse::<Vec<Entry>>(text, "consul kv export")?, "these keys lose their flags"))
+pub(super) fn consul(text: &str, skipped: &[String]) -> Result<Settings, String> {
+    Ok(collect(
+        &parse::<Vec<Entry>>(text, "consul kv export")?,
+        skipped,
+        "these keys lose their flags",
+    ))
 }
 
-pub(super) fn etcd(text: &str) -> Result<Settings, String> {
+pub(super) fn etcd(text: &str, skipped: &[String]) -> Result<Settings, String> {
     let Range { kvs, more } = parse(text, "etcdctl get --prefix PREFIX -w json")?;
     if more {
         return Err("the export is incomplete: repeat it without --limit".to_owned());
@@ -100,10 +107,11 @@ pub(super) fn etcd(text: &str) -> Result<Settings, String> {
     for entry in kvs {
         match decode(&entry.key) {
             Ok(key) => entries.push(Entry { key, ..entry }),
+            Err(_) if skipped.contains(&entry.key) => {}
             Err(cause) => refused.push(format!("the key {} {cause}", entry.key)),
         }
     }
-    let mut settings = collect(&entries, "these keys lose their leases, and never expire");
+    let mut settings = collect(&entries, skipped, "these keys lose their leases, and never expire");
     settings.refused.extend(refused);
     if entries.iter().all(|entry| entry.value.is_none()) {
         settings.warnings.push("all values are empty, as in an export with --keys-only".to_owned());

@@ -5,21 +5,27 @@ pub mod export;
 mod exports;
 mod properties;
 mod toml_file;
+mod yaml_file;
 
 use serde_json::{Map, Value};
+use std::num::NonZeroUsize;
 use std::path::Path;
 use tiebeam_proto::limits::APP_VALUE_BYTES_MAX;
 use tiebeam_proto::path::escape;
 use tiebeam_proto::text;
 
-/// A format other than YAML and JSON.
+/// A format of files with settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
+    /// A YAML file
+    Yaml,
+    /// A JSON file
+    Json,
     /// The output of `consul kv export`
     Consul,
     /// The output of `etcdctl get --prefix -w json`
     Etcd,
-    /// A .env file, as python-dotenv reads it
+    /// A .env file
     Env,
     /// A .properties file, as Java reads it
     Properties,
@@ -34,6 +40,8 @@ pub struct Settings {
     pub values: Map<String, Value>,
     /// What the import drops.
     pub warnings: Vec<String>,
+    /// Each key with a key whose value it has taken in, in the file's order.
+    pub takes_in: Vec<(String, String)>,
     /// Each key that cannot be stored, with the cause.
     refused: Vec<String>,
 }
@@ -47,14 +55,11 @@ impl Format {
     /// The format that a file's name suggests, also for `.env.production` and `shop.toml.example`.
     pub fn of_name(file: &Path) -> Option<Format> {
         let name = file.file_name()?.to_string_lossy().to_lowercase();
-        let found = name.split_once('.')?.1.rsplit('.').find_map(|extension| match extension {
-            "env" => Some(Some(Format::Env)),
-            "properties" => Some(Some(Format::Properties)),
-            "toml" => Some(Some(Format::Toml)),
-            "yaml" | "yml" | "json" => Some(None),
-            _ => None,
-        });
-        found.flatten()
+        name.split_once('.')?.1.rsplit('.').find_map(|extension| match extension {
+            "yml" => Some(Format::Yaml),
+            "consul" | "etcd" => None,
+            _ => clap::ValueEnum::from_str(extension, false).ok(),
+        })
     }
 
     /// The format of an export.
@@ -110,7 +115,7 @@ fn read_text(format: Format, bytes: &[u8]) -> Result<String, String> {
         Err(error) => return Err(error.to_string()),
     };
     let text = text.replace("\r\n", "\n");
-    Ok(if format == Format::Toml { text } else { text.replace('\r', "\n") })
+    Ok(if matches!(format, Format::Toml | Format::Json) { text } else { text.replace('\r', "\n") })
 }
 
 /// The cluster would name only the first of these keys.
@@ -130,15 +135,40 @@ fn find_unfit(above: &str, values: &Map<String, Value>, refused: &mut Vec<String
     }
 }
 
-/// Reads a whole file, and expands no variable in it.
+/// Reads a whole file.
 ///
 /// # Errors
 /// The line and cause of a syntax error, or all keys that cannot be stored.
 pub fn read(format: Format, bytes: &[u8]) -> Result<Settings, String> {
+    read_part(format, bytes, &Part::default())
+}
+
+/// Which part of a file to import.
+#[derive(clap::Args, Clone, Debug, Default)]
+pub struct Part {
+    /// Take this document of a YAML file that has several; the first is 1
+    #[arg(long, value_name = "NUMBER")]
+    pub document: Option<NonZeroUsize>,
+    /// Leave out this key of an export of Consul or etcd; the keys below it stay
+    #[arg(long, value_name = "KEY")]
+    pub skip: Vec<String>,
+}
+
+/// Reads a part of a file.
+///
+/// # Errors
+/// As [`read`], and if the format has no such part.
+pub fn read_part(format: Format, bytes: &[u8], part: &Part) -> Result<Settings, String> {
     let text = read_text(format, bytes)?;
     let mut settings = match format {
-        Format::Consul => exports::consul(&text)?,
-        Format::Etcd => exports::etcd(&text)?,
+        _ if part.document.is_some() && !matches!(format, Format::Yaml | Format::Json) => {
+            return Err("--document is only for YAML".to_owned());
+        }
+        Format::Consul => exports::consul(&text, &part.skip)?,
+        Format::Etcd => exports::etcd(&text, &part.skip)?,
+        _ if !part.skip.is_empty() => return Err("--skip is only for Consul and etcd".to_owned()),
+        Format::Yaml => return yaml_file::read(&text, part.document),
+        Format::Json => return yaml_file::read_json(&text),
         Format::Env => dotenv::read(&text)?,
         Format::Properties => properties::read(&text)?,
         Format::Toml => toml_file::read(&text)?,
@@ -150,7 +180,13 @@ pub fn read(format: Format, bytes: &[u8]) -> Result<Settings, String> {
     }
     find_unfit("", &settings.values, &mut settings.refused);
     if !settings.refused.is_empty() {
-        return Err(format!("change or remove these keys: {}", settings.refused.join("; ")));
+        let is_export = matches!(format, Format::Consul | Format::Etcd);
+        let way = if is_export {
+            "leave out these keys with --skip KEY"
+        } else {
+            "change or remove these keys"
+        };
+        return Err(format!("{way}: {}", settings.refused.join("; ")));
     }
     if settings.values.is_empty() {
         return Err("it has no keys, so there is nothing to import".to_owned());

@@ -103,6 +103,8 @@ class Form {
       const text = String(input) || (file instanceof File ? await file.text() : "");
       // Sending an untouched field would revert a colleague's change of it, such as a lock-out.
       const isUntouched = query["-shown"]?.split(",").includes(name) && text === query[name];
+      // The job would keep a field that it is not given.
+      if (!text && query["-edit"] && schema["x-resettable"]) params[name] = null;
       if (!text || isUntouched) continue;
       const { value, warnings } = await parseInput(name, schema, text);
       params[name] = value;

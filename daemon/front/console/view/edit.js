@@ -4,7 +4,7 @@ import { Refusal, readIfAllowed, readOrThrow } from "../api.js";
 import { html } from "../lib/lit-html.js";
 import { field } from "./field.js";
 import { diff } from "./diff.js";
-import { escapeInvisible, isMap, isSecret } from "./json.js";
+import { escapeInvisible, isMap } from "./json.js";
 import { exactTime } from "./time.js";
 
 /** @param {string} kind @param {string} name */
@@ -28,15 +28,10 @@ export async function loadEntry(job, name) {
     return { params: { strict: false, ...entry, name }, hints: [], entry };
   }
   const row = await findNamed("schedule", name, { details: true });
-  const entry = { ...row, params: { ...row.params }, next: null, last: null };
-  const secrets = Object.keys(row.params).filter((key) => isSecret(row.params[key]));
-  for (const key of secrets) delete row.params[key];
-  const hints = [
-    `It belongs to ${row.user}. Whoever saves it becomes its owner.`,
-    secrets.length ? `Add these secrets to \`params\` again: ${secrets.join(", ")}.` : "",
-  ];
+  const entry = { ...row, next: null, last: null };
+  const hints = [`It belongs to ${row.user}. Whoever saves it becomes its owner.`];
   const params = Object.fromEntries(Object.entries(row).filter(([, value]) => value !== null));
-  return { params, hints: hints.filter(Boolean), entry };
+  return { params, hints, entry };
 }
 
 /** @param {string} path @param {any} old @param {any} value @returns {any[]} */

@@ -43,11 +43,6 @@ const PADDED = /^(\s+\S*\s*$|\S+\s+$|\s+[[{])/;
 /** Returns the input that `console_value` parses as this value. @param {unknown} value */
 export function toInputText(value) {
   if (typeof value === "string" && !NEEDS_QUOTES.test(value) && !PADDED.test(value)) return value;
-  // YAML parses exponent notation as a number only if it has a decimal point and a sign.
-  if (typeof value === "number" || exactJson.isRawJSON?.(value))
-    return JSON.stringify(value)
-      .replace(/^(-?\d+)e/, "$1.0e")
-      .replace(/e(\d)/, "e+$1");
   return JSON.stringify(value);
 }
 

@@ -162,24 +162,23 @@ impl Definition {
         if sections.is_empty() {
             return Err(unusable(file.display(), "it is empty; fill it, or delete it"));
         }
+        // The numbers of all entries are checked together, so that one error names them all.
+        let mut entries = Vec::new();
         for (name, node) in sections {
-            if name.text == "values" {
-                let warnings = node.warnings_for_ambiguous_numbers(&text, &[] as &[&str]);
-                let located = warnings.iter().map(|it| format!("{}: {it}", file.display()));
-                session.print_warnings(located.collect());
-            }
-            self.add_section(file, &name, node, session)?;
+            entries.extend(self.add_section(file, &name, node, session)?);
         }
-        Ok(())
+        let all = Node { place: node.place, content: Content::Map(entries) };
+        all.check_numbers(&text).map_err(|why| unusable(file.display(), why))
     }
 
+    /// Returns the entries, with strings where the section expects them.
     fn add_section(
         &mut self,
         file: &Path,
         name: &Name,
         mut node: Node,
         session: &mut CliSession,
-    ) -> Result<(), CliError> {
+    ) -> Result<Vec<(Name, Node)>, CliError> {
         let section = name.text.as_str();
         let place = |line| format!("{}:{line}", file.display());
         let own = place(name.place.line);
@@ -212,10 +211,13 @@ impl Definition {
             }
             Some(_) => {}
         }
-        for (name, line, node) in entries {
-            self.add_entry(file, (section, &name), &place(line), node, session)?;
+        let mut added = Vec::new();
+        for (text, line, mut node) in entries {
+            node.stringify_scalars_at(&self.string_pointers(section, &node, session));
+            self.add_entry(file, (section, &text), &place(line), &node)?;
+            added.push((Name { place: node.place, text }, node));
         }
-        Ok(())
+        Ok(added)
     }
 
     fn add_entry(
@@ -223,8 +225,7 @@ impl Definition {
         file: &Path,
         (section, name): (&str, &str),
         place: &str,
-        mut node: Node,
-        session: &mut CliSession,
+        node: &Node,
     ) -> Result<(), CliError> {
         let label = if section == "values" { name.to_owned() } else { format!("{section}/{name}") };
         let refuse = |why: String| unusable(place, format!("{label}: {why}"));
@@ -232,7 +233,6 @@ impl Definition {
             let first = self.places.get(&label).map_or("", String::as_str);
             return Err(refuse(format!("it is listed twice, first at {first}")));
         }
-        node.stringify_scalars_at(&self.string_pointers(section, &node, session));
         let mut fields = node.to_value().map_err(|error| unusable(file.display(), error))?;
         if section == "templates" {
             let place = format!("{place}: {label}");

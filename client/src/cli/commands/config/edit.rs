@@ -53,7 +53,9 @@ impl ConfigEditCommand {
         let file_hint = format!("your text is kept in {}", file.display());
         let value: Value = yaml::from_str(&after)
             .map_err(|error| CliError::usage_with_hint(error.to_string(), &file_hint))?;
-        session.print_warnings(super::ambiguous_number_warnings(&after));
+        if let Ok(Some(node)) = yaml::read(&after) {
+            node.check_numbers(&after).map_err(|why| CliError::usage_with_hint(why, &file_hint))?;
+        }
         if base_revision == Some(Value::Null) && self.read(session)? != before {
             session.print_note_to_stderr(&file_hint);
             return Err(edit_conflict(&self.path));

@@ -16,8 +16,8 @@ use tiebeam_proto::record::is_hidden_secret;
 
 /// Start a program with values as its environment variables
 ///
-/// The key `redis/max-idle` becomes REDIS_MAX_IDLE. Secrets are revealed. A later path overrides
-/// an earlier one, and both override inherited variables.
+/// The key `redis/max-idle` becomes REDIS_MAX_IDLE, and `https_proxy` is also set as it is. Secrets
+/// are revealed. A later path overrides an earlier one, and both override inherited variables.
 ///
 ///   tiebeam config env app/common app/shop --cache /var/lib/shop/values -- /usr/bin/shop
 #[derive(clap::Args, Clone, Debug)]
@@ -29,7 +29,7 @@ pub struct Command {
     /// Put this before each name, e.g. SHOP_
     #[arg(long, value_name = "TEXT", value_parser = parse_prefix)]
     prefix: Option<String>,
-    /// Use each key as it is, and not in capitals, as for a program that had a .env file
+    /// Use each key only as it is, and not in capitals
     #[arg(long)]
     keep_case: bool,
     /// Keep the values in this file, with secrets in clear, and use them while the cluster is off
@@ -63,21 +63,27 @@ fn refusal(message: String, hint: &str) -> CliError {
 }
 
 /// The variable's name for a key, without `--keep-case`.
-pub(super) fn in_capitals(key: &str) -> String {
+fn in_capitals(key: &str) -> String {
     key.to_ascii_uppercase().replace(|it: char| !it.is_ascii_alphanumeric(), "_")
 }
 
 /// The variables of one path.
+#[derive(Default)]
 struct Collector {
     keep_case: bool,
+    prefix: String,
+    /// The keys directly below the path, by their own names. They win over those in `all`.
+    exact: Variables,
     all: Variables,
+    clashes: Vec<(String, String)>,
 }
 
 impl Collector {
     fn collect(&mut self, path: String, before: &str, value: &Value) -> Result<(), CliError> {
         let key = unescape(path.rsplit('/').next().unwrap_or_default());
-        let key = if self.keep_case { key.replace(['=', '\0'], "_") } else { in_capitals(&key) };
-        let name = format!("{before}{key}");
+        let own = format!("{before}{}", key.replace(['=', '\0'], "_"));
+        let name =
+            if self.keep_case { own.clone() } else { format!("{before}{}", in_capitals(&key)) };
         let text = match value {
             Value::Null => return Ok(()),
             _ if is_hidden_secret(value) => {
@@ -95,11 +101,25 @@ impl Collector {
         if text.contains('\0') {
             return Err(refusal(format!("{path} contains a NUL byte"), "store it as base64"));
         }
-        let hint = if self.keep_case { "rename one" } else { "rename one, or give --keep-case" };
-        match self.all.insert(name.clone(), (path.clone(), text)) {
-            Some((other, _)) => Err(refusal(format!("{other} and {path} both set {name}"), hint)),
-            None => Ok(()),
+        if before == self.prefix {
+            self.exact.insert(own, (path.clone(), text.clone()));
         }
+        if let Some((other, _)) = self.all.insert(name.clone(), (path.clone(), text)) {
+            self.clashes.push((format!("{other} and {path} both set {name}"), name));
+        }
+        Ok(())
+    }
+
+    fn finish(mut self) -> Result<Variables, CliError> {
+        if let Some((clash, _)) =
+            self.clashes.into_iter().find(|it| !self.exact.contains_key(&it.1))
+        {
+            let hint =
+                if self.keep_case { "rename one" } else { "rename one, or give --keep-case" };
+            return Err(refusal(clash, hint));
+        }
+        self.all.extend(self.exact);
+        Ok(self.all)
     }
 
     fn collect_members(&mut self, path: &str, before: &str, map: &Value) -> Result<(), CliError> {
@@ -133,12 +153,16 @@ impl Command {
         for (path, value) in
             self.paths.iter().filter_map(|it| Some((it, values.get(it)?.as_ref()?)))
         {
-            let mut own = Collector { keep_case: self.keep_case, all: Variables::new() };
+            let mut own = Collector {
+                keep_case: self.keep_case,
+                prefix: prefix.to_owned(),
+                ..Collector::default()
+            };
             match value.is_object() && !is_hidden_secret(value) {
                 true => own.collect_members(path, prefix, value)?,
                 false => own.collect(path.clone(), prefix, value)?,
             }
-            all.extend(own.all);
+            all.extend(own.finish()?);
         }
         Ok(all)
     }

@@ -74,25 +74,18 @@ impl Command {
             CliError::Failed {
                 message: format!("this format cannot hold {}", paths.join(", ")),
                 hint: Some(
-                    "a .env file has only strings and plain names; --format json holds everything"
+                    "it has only plain names, and only values that all its readers get unchanged. \
+                     Use `tiebeam config env`, or --format json"
                         .to_owned(),
                 ),
             }
         })?;
-        let mut warnings = Vec::new();
         if !secrets.is_empty() {
-            warnings.push(format!("these secrets are left out: {}", secrets.join(", ")));
+            session.print_warnings(vec![format!(
+                "these secrets are left out: {}",
+                secrets.join(", ")
+            )]);
         }
-        let expanded = values.iter().filter(|(_, value)| export::is_expanded(value));
-        let expanded = Vec::from_iter(expanded.map(|(key, _)| key.as_str()));
-        if self.format == Some(ExportFormat::Env) && !expanded.is_empty() {
-            warnings.push(format!(
-                "a shell or Compose would expand `$` or a backtick in {}; `tiebeam config env` \
-                 passes values unchanged",
-                expanded.join(", ")
-            ));
-        }
-        session.print_warnings(warnings);
         session.print(&session.screen.escape_text(&text))?;
         Ok(CliExitStatus::Ok)
     }

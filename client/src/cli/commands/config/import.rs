@@ -2,8 +2,10 @@
 
 use super::import_file::{Content, Source};
 use super::params_without_nulls;
-use super::preview_and_apply::PreviewedConfigChange;
+use super::preview::diff_of;
+use super::preview_and_apply::{PreviewedConfigChange, may_run};
 use super::secret_flags::SecretFlags;
+use crate::StartOptions;
 use crate::cli::args::file_placeholders::read_file_limited;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
@@ -11,6 +13,7 @@ use crate::cli::session::CliSession;
 use serde_json::{Value, json};
 use tiebeam_proto::limits::BODY_BYTES_MAX;
 use tiebeam_proto::path::escape;
+use tiebeam_proto::record::is_hidden_secret;
 
 /// An export is several times as large as its values.
 const FILE_BYTES_MAX: usize = 16 << 20;
@@ -41,7 +44,7 @@ impl ConfigImportCommand {
     pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let name = self.source.file.to_string_lossy();
         let bytes = read_file_limited(&name, FILE_BYTES_MAX, "an import")?;
-        let Content { path, value, notes, mut warnings } = self.source.parse(&bytes)?;
+        let Content { path, value, notes, mut warnings, takes_in } = self.source.parse(&bytes)?;
         if value.to_string().len() > BODY_BYTES_MAX {
             let message =
                 format!("{name} is larger than a request may be ({BODY_BYTES_MAX} bytes)");
@@ -72,9 +75,46 @@ impl ConfigImportCommand {
             ])
         };
         self.flags.answer(session, |session, answers| {
+            let mut answers = answers.clone();
+            if !takes_in.is_empty() {
+                let call = answers.add_to(params(Value::Null));
+                answers.add_secrets(derived_secrets(session, &path, call, &takes_in)?);
+            }
             change.confirm_and_run(session, |expected| answers.add_to(params(expected)))
         })
     }
+}
+
+/// The paths of the values that have taken in a secret, as `DSN=shop:${DB_PASSWORD}@db` has.
+fn derived_secrets(
+    session: &mut CliSession,
+    path: &str,
+    call: Value,
+    takes_in: &[(String, String)],
+) -> Result<Vec<String>, CliError> {
+    let path = path.trim_start_matches('/');
+    let options = StartOptions { dry_run: true, ..StartOptions::volatile() };
+    let preview = session.client()?.run("config_merge", call, &options)?;
+    // The diff lacks an unchanged secret only for a caller who may read it.
+    let stored = match may_run(session, "config_get", path)? {
+        true => session.client()?.config_get::<Option<Value>>(path)?,
+        false => None,
+    };
+    let changes = diff_of(&preview).as_array().into_iter().flatten();
+    let changes = changes.filter_map(|it| Some((it["path"].as_str()?, &it["value"])));
+    let known = Vec::from_iter(changes.chain(stored.iter().map(|value| (path, value))));
+    let is_secret = |at: &str| {
+        let mut parts = known.iter().filter_map(|(above, it)| it.pointer(at.strip_prefix(above)?));
+        parts.any(is_hidden_secret)
+    };
+    let mut derived = Vec::new();
+    for (key, source) in takes_in {
+        let [key, source] = [key, source].map(|it| format!("{path}/{}", escape(it)));
+        if derived.contains(&source) || is_secret(&source) {
+            derived.push(key);
+        }
+    }
+    Ok(derived)
 }
 
 /// The variables of an Ansible role often refer to each other, and only Ansible resolves that.

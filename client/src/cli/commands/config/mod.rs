@@ -223,14 +223,6 @@ pub(super) fn print_new_revision(session: &CliSession, result: &ResultObject) {
     }
 }
 
-/// Warnings for the words of a YAML document that were probably meant as numbers.
-fn ambiguous_number_warnings(text: &str) -> Vec<String> {
-    let document = tiebeam_proto::yaml::read(text).ok().flatten();
-    document
-        .map(|node| node.warnings_for_ambiguous_numbers(text, &[] as &[&str]))
-        .unwrap_or_default()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -21,7 +21,7 @@ pub struct ConfigRollbackCommand {
     #[arg(value_name = "REVISION", value_parser = Revision::parse)]
     revision: Revision,
     /// Restore only this path
-    #[arg(value_name = "PATH")]
+    #[arg(value_name = "PATH", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     path: Option<String>,
     #[command(flatten)]
     options: super::ConfigWriteCliArgs,

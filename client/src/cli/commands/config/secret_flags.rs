@@ -21,6 +21,7 @@ pub(super) struct SecretFlags {
 }
 
 /// The parameters `secrets` and `plain` of a job.
+#[derive(Clone)]
 pub(super) struct Answers {
     /// An empty list is sent too. A master of 0.1.6 refuses it, and would not name the secrets.
     secrets: Option<Vec<String>>,
@@ -28,6 +29,12 @@ pub(super) struct Answers {
 }
 
 impl Answers {
+    pub fn add_secrets(&mut self, paths: Vec<String>) {
+        if !paths.is_empty() {
+            self.secrets.get_or_insert_default().extend(paths);
+        }
+    }
+
     pub fn add_to(&self, mut params: Value) -> Value {
         for (name, paths) in [("secrets", &self.secrets), ("plain", &self.plain)] {
             if let Some(paths) = paths {
@@ -60,7 +67,7 @@ impl SecretFlags {
             if all_plain {
                 answers.plain.get_or_insert_default().extend(error.paths);
             } else if all_secret || ask_to_encrypt(session, &error.paths)? {
-                answers.secrets.get_or_insert_default().extend(error.paths);
+                answers.add_secrets(error.paths.into());
             } else {
                 let paths = error.paths.iter().take(2).map(String::as_str);
                 let paths = Vec::from_iter(paths).join(",");

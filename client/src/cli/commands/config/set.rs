@@ -1,10 +1,11 @@
 //! `tiebeam config set`: sets one value below `app`.
 
+use super::preview_and_apply::confirm_diff;
 use super::secret_flags::SecretFlags;
 use super::{params_without_nulls, print_new_revision, run_job};
 use crate::StartOptions;
-use crate::cli::args::file_placeholders::{self, CachingArgumentFileReader};
-use crate::cli::args::job_params;
+use crate::cli::args::file_placeholders::{WithoutLineEnd, expand_file_placeholders};
+use crate::cli::args::job_params::{self, CliJobParamValue};
 use crate::cli::commands::next_step::{self, Intent};
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff;
@@ -12,12 +13,15 @@ use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::output_settings::OutputSettings;
 use crate::cli::session::CliSession;
 use serde_json::{Value, json};
+use std::io::IsTerminal;
 use tiebeam_proto::ResultObject;
+use tiebeam_proto::record::is_hidden_secret;
 
 /// Set a value below `app`, and print the diff
 ///
-/// VALUE is YAML: `5`, `true`, `text`, `[a, b]`, `{a: 1}`; '"5"' is a string. `{< FILE}` is the
-/// file's content. Without paths, --secret encrypts the whole value, whatever it looks like.
+/// VALUE is YAML: `5`, `true`, `text`, `[a, b]`, `{a: 1}`; '"5"' is a string. A word that YAML
+/// would change, such as `1.10` or `no`, is refused. `{< FILE}` is the file's content. Without
+/// paths, --secret encrypts the whole value as a string, whatever it looks like.
 ///
 ///   tiebeam config set app/limits/connections 500 --reason 'ticket 4711'
 ///   tiebeam config set app/shop/password '{< FILE}' --secret
@@ -40,18 +44,78 @@ pub struct ConfigSetCommand {
     /// Keep none of the path's old secrets, so that no undo brings a leaked one back
     #[arg(long)]
     forget_old: bool,
+    /// Store VALUE as a string, exactly as it is
+    #[arg(long)]
+    string: bool,
+    /// Do not ask before keys of a map are removed
+    #[arg(long, short)]
+    yes: bool,
 }
 
 impl ConfigSetCommand {
+    fn read_value(&self) -> Result<Value, CliError> {
+        let word = self.value.join(" ");
+        let is_secret = self.flags.secret.as_ref().is_some_and(Vec::is_empty);
+        let parsed = job_params::parse_value("VALUE", &self.value);
+        let is_quoted = word.starts_with(['"', '\'']) && parsed.is_ok() && !self.string;
+        let mut given = match self.string || is_secret && !is_quoted {
+            true => CliJobParamValue::from_json(word.into()),
+            false => parsed?,
+        };
+        let secrets = self.flags.secret.iter().flatten();
+        let below = secrets.filter_map(|path| Some(path.strip_prefix(&self.path)?.to_owned()));
+        given.keep_scalars_as_strings(&Vec::from_iter(below));
+        let mut parameters = job_params::CliJobParamsByName::from([(String::new(), given)]);
+        if !self.string {
+            expand_file_placeholders(&mut parameters, &mut WithoutLineEnd::default())?;
+        }
+        let value = parameters.into_values().next().map(|given| given.into_value("VALUE"));
+        let value = value.transpose().map_err(|error| {
+            CliError::usage_with_hint(error.to_string(), "--string stores VALUE as it is")
+        })?;
+        if is_secret && !is_quoted && value.as_ref().is_some_and(|it| it == "") {
+            return Err(CliError::usage_with_hint(
+                "the secret is empty",
+                "if you mean that, write '\"\"'",
+            ));
+        }
+        Ok(value.unwrap_or_default())
+    }
+
+    /// A forgotten key, as in `config set app/db 5`, would remove all others. A script may replace
+    /// one map by another.
+    fn confirm_removals(&self, session: &mut CliSession, params: &Value) -> Result<(), CliError> {
+        // A question that goes into a log would hold a script up unseen.
+        let can_ask = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
+        if self.yes || self.options.dry_run || !can_ask && params["value"].is_object() {
+            return Ok(());
+        }
+        let options = StartOptions { dry_run: true, ..StartOptions::volatile() };
+        let preview = session.client()?.exec("config_set", params.clone(), &options)?;
+        let diff = super::preview::diff_of(&preview);
+        let has_keys = |it: &Value| it.as_object().is_some_and(|keys| !keys.is_empty());
+        let mut changes = diff.as_array().into_iter().flatten();
+        if !changes
+            .any(|it| it["op"] == "remove" || has_keys(&it["old"]) && !is_hidden_secret(&it["old"]))
+        {
+            return Ok(());
+        }
+        if !can_ask {
+            return Err(CliError::usage_with_hint(
+                format!("{} is a map, and this would remove its keys", self.path),
+                "add the key to the path, or give --yes to replace the whole map",
+            ));
+        }
+        match confirm_diff(diff, "Remove these keys?")? {
+            true => Ok(()),
+            false => {
+                Err(CliError::Failed { message: "nothing was changed".to_owned(), hint: None })
+            }
+        }
+    }
+
     pub(super) fn run(mut self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
-        let given = job_params::parse_value("VALUE", &self.value)?;
-        let warnings = given.ambiguous_number_warnings(&[]);
-        let mut parameters = job_params::CliJobParamsByName::from([("value".to_owned(), given)]);
-        file_placeholders::expand_file_placeholders(
-            &mut parameters,
-            &mut CachingArgumentFileReader::default(),
-        )?;
-        let value = parameters.remove("value").map(|given| given.into_value("VALUE"));
+        let value = self.read_value()?;
         let mut params = params_without_nulls([
             ("path", json!(self.path)),
             ("expect_revision", json!(self.expect_revision)),
@@ -59,8 +123,7 @@ impl ConfigSetCommand {
         ]);
         // Set `value` directly, because null is a valid value and `params_without_nulls` drops
         // nulls.
-        params["value"] = value.transpose()?.unwrap_or_default();
-        let value = params["value"].clone();
+        params["value"] = value.clone();
         // A whole map that is plain would hide its later secrets from the guess.
         let plain = self.flags.plain.as_mut().filter(|_| !value.is_object());
         for paths in self.flags.secret.iter_mut().chain(plain).filter(|it| it.is_empty()) {
@@ -68,25 +131,17 @@ impl ConfigSetCommand {
         }
         let options = self.options.start_options(self.options.dry_run);
         let result = self.flags.answer(session, |session, answers| {
+            let params = answers.add_to(params.clone());
+            self.confirm_removals(session, &params)?;
             let set = |session: &mut CliSession, start: &StartOptions| {
-                run_job(session, "config_set", answers.add_to(params.clone()), start)
+                run_job(session, "config_set", params.clone(), start)
             };
             // A request is a record, which must not get a value that nobody has said is safe there.
             match self.flags.secret {
                 Some(_) => next_step::run_or_ask(session, &options, set),
                 None => set(session, &options),
             }
-        });
-        // Only the diff shows that the word is no secret.
-        let word = self.value.join(" ");
-        if !warnings.is_empty() && value.is_number() && result.as_ref().is_ok_and(is_in_clear) {
-            session.print_warnings(vec![format!(
-                "{word} is read as the number {value}: write '\"{word}\"' to keep it as a string"
-            )]);
-        } else {
-            session.print_warnings(warnings);
-        }
-        let result = result?;
+        })?;
         session.print_result(&render_change_diff(&result, &session.screen))?;
         if self.options.dry_run {
             next_step::print(session, &result, Intent::Preview, false);
@@ -95,13 +150,6 @@ impl ConfigSetCommand {
         }
         self.options.wait_for_rollouts(session, &result)
     }
-}
-
-/// Whether the diff of a single number shows that number.
-fn is_in_clear(result: &ResultObject) -> bool {
-    let diff = result.result_output.as_ref().unwrap_or(super::preview::diff_of(result));
-    std::iter::successors(Some(&diff[0]["value"]), |it| it.as_object()?.values().next())
-        .any(Value::is_number)
 }
 
 /// The diff of a change, or of its dry run.
