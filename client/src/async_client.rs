@@ -7,6 +7,7 @@ use crate::builder::ClientBuilder;
 use crate::credentials::ClientCredentials;
 use crate::error::Error;
 use crate::event_stream::{EventFilter, EventStream};
+use crate::exec_result::ExecResult;
 use crate::history_pages::{HistoryPage, HistoryPages};
 use crate::job_description::JobDescription;
 use crate::request_id;
@@ -203,17 +204,17 @@ impl Client {
         name: &str,
         params: Value,
         options: &StartOptions,
-    ) -> Result<ResultObject, Error> {
+    ) -> Result<ExecResult, Error> {
         let mut result = self.exec_within(name, params, options, LONG_POLL_MAX).await?;
         if result.result_code == UNFINISHED {
             match self.wait_for_result(&result.result_jobid).await {
-                Ok(ended) => return Ok(ended),
+                Ok(ended) => result = ended,
                 // The job has started, and only the wait failed. Report that as a warning, because
                 // an error would suggest that no job was started.
                 Err(error) => result.result_warnings.push(format!("cannot wait for it: {error}")),
             }
         }
-        Ok(result)
+        Ok(ExecResult(result))
     }
 
     async fn wait_for_result(&self, job: &str) -> Result<ResultObject, Error> {
@@ -277,7 +278,7 @@ impl Client {
         params: Value,
         options: &StartOptions,
     ) -> Result<ResultObject, Error> {
-        let result = self.exec(name, params, options).await?;
+        let ExecResult(result) = self.exec(name, params, options).await?;
         if result.result_code == 0 { Ok(result) } else { Err(Error::Job(Box::new(result))) }
     }
 

@@ -6,6 +6,7 @@
 use crate::async_client::{Cancelled, Health, Login, OutputPiece};
 use crate::error::Error;
 use crate::event_stream::{Event, EventFilter, EventStream};
+use crate::exec_result::ExecResult;
 use crate::history_pages::{HistoryPage, HistoryPages};
 use crate::job_description::JobDescription;
 use crate::job_search::{JobFilter, JobSummary};
@@ -240,7 +241,7 @@ impl Client {
         name: &str,
         params: Value,
         options: &StartOptions,
-    ) -> Result<ResultObject, Error> {
+    ) -> Result<ExecResult, Error> {
         self.block_on(self.inner.exec(name, params, options))
     }
 

@@ -67,7 +67,7 @@ impl RunnableSubcommand for ShowJobCommand {
                 json!({"about": job, "limit": 1}),
                 &options,
             );
-            if let Some(report) = asked.ok().and_then(|result| result.result_output) {
+            if let Some(report) = asked.ok().and_then(|result| result.0.result_output) {
                 session.print(&render_causes(&report, &session.screen))?;
             }
         }

@@ -69,7 +69,7 @@ impl ConfigGetCommand {
             if self.wait {
                 let now =
                     client.exec("config_get", json!({"path": path}), &StartOptions::default())?;
-                value = client.config_watch(path, &now.result_output.unwrap_or_default())?;
+                value = client.config_watch(path, &now.0.result_output.unwrap_or_default())?;
             }
             match self.reveal {
                 true => session.print_value(&client.config_reveal(path)?)?,

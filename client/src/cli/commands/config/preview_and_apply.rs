@@ -138,7 +138,7 @@ fn dry_run(session: &mut CliSession, job: &str, params: Value) -> Result<Value, 
     Ok(preview::diff_of(&result).clone())
 }
 
-fn confirm_diff(diff: &Value, question: &str) -> Result<bool, CliError> {
+pub(super) fn confirm_diff(diff: &Value, question: &str) -> Result<bool, CliError> {
     print_stderr(&config_diff::render_config_diff(diff, &OutputSettings::for_stderr(false)));
     prompt::ask_confirmation(question)
 }
@@ -163,7 +163,7 @@ fn apply_change(
 pub(super) fn may_run(session: &mut CliSession, job: &str, path: &str) -> Result<bool, CliError> {
     let question = json!({"job": job, "params": {"path": path}});
     let right = session.client()?.exec("right_check", question, &StartOptions::volatile())?;
-    Ok(right.result_output.is_none_or(|it| it["allowed"] != false))
+    Ok(right.0.result_output.is_none_or(|it| it["allowed"] != false))
 }
 
 /// The revision of the last change at or below a path, or null if the caller cannot learn it.
