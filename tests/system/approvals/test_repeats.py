@@ -185,14 +185,13 @@ def test_a_named_plan_waits_for_its_own_approval(rule, admin, change):
     assert state_of(admin, earlier) == "approved" and change.value() == change.before
 
 
-def test_a_new_secret_needs_two_approvals_and_is_never_in_clear(cluster, rule, admin):
+def test_a_new_secret_needs_one_approval_and_is_never_in_clear(cluster, rule, admin):
     path, secret, shell = new_value()["path"], "canary-of-a-new-secret", shell_of(cluster)
     line = f"config set {path} {secret} --secret"
-    for job in "config_schema_set", "config_set":
-        planned = asked_in(shell(line, 3))
-        assert asked_in(shell(line, 3)) == planned and listed(rule.lea)[planned]["name"] == job
-        assert secret not in shell_of(cluster, "lea")(f"approve {planned} --yes")
-        assert not cluster.exec("config_get", path=path).ok
+    planned = asked_in(shell(line, 3))
+    assert asked_in(shell(line, 3)) == planned and listed(rule.lea)[planned]["name"] == "config_set"
+    assert secret not in shell_of(cluster, "lea")(f"approve {planned} --yes")
+    assert not cluster.exec("config_get", path=path).ok
     shell(line)
     assert admin.config_get(path, reveal=True) == secret != admin.config_get(path)
     wait_for_record(cluster, rule.run("config_set", new_value()).job_id)

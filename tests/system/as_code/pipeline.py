@@ -93,6 +93,14 @@ class Pipeline:
         self.cluster.output("cluster_apply", definition=empty, prune=True)
         for name in self.cluster.client.config_get("app", default={}):
             self.cluster.output("config_delete", path=f"app/{name}")
+        # Marks outlast a prune.
+        marked = self.get("schemas") or {}
+        for path, text in marked.items():
+            opened = json.loads(text.replace('"secret":true', '"secret":false'))
+            self.cluster.output("config_schema_set", path=path, schema=opened)
+        for path in marked:
+            self.cluster.output("config_schema_set", path=path, schema=None)
+        assert not self.get("schemas")
         return self
 
     def with_admin(self, users):

@@ -57,7 +57,8 @@ def test_a_revert_removes_what_the_commit_added(make_cluster, secrets, tmp_path)
     repository.git("revert", "--no-edit", "HEAD")
     assert "- schedules/leap" in pipeline.diff(None, "--prune", status=DIFFERS)
     assert "/etc/m" in warnings(pipeline.apply(None, "--prune"))
-    assert pipeline.export() == before
+    # This schema has only a mark, and that stays.
+    assert pipeline.export() == before | {"schemas": every_section()["schemas"]}
     assert pipeline.read("schedule_list") == []
     assert pipeline.diff(None, "--prune") == ""
     with pipeline.changes_nothing():
@@ -128,6 +129,8 @@ def test_the_cluster_is_the_union_of_two_repositories_and_handiwork(
     files = [(team, f"{team}{at}") for team in teams for at in range(2)]
     by_hand = [random_part(roll, "hand0", 4000)]
     pipeline.apply(by_hand[0], secrets=secrets)
+    # The parts' schemas have only marks, which outlast a prune.
+    marks = {}
     for step in range(steps):
         if step % 15 == 5:
             by_hand.append(make_by_hand(pipeline.cluster, step))
@@ -145,7 +148,9 @@ def test_the_cluster_is_the_union_of_two_repositories_and_handiwork(
         pipeline.folder = repository.prod.parent
         pipeline.apply(None, "--prune", secrets=secrets)
 
-        expected = union(by_hand + teams["web"].parts() + teams["mail"].parts())
+        marks |= after.get("schemas", {})
+        parts = teams["web"].parts() + teams["mail"].parts()
+        expected = union([*by_hand, *parts, {"schemas": marks}])
         reference.reset().cluster.output("cluster_apply", definition=expected, secrets=secrets)
         assert pipeline.export() == reference.export(), f"step {step}"
         pipeline.folder = tmp_path / roll.choice(list(teams))

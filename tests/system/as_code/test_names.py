@@ -22,7 +22,8 @@ def test_a_name_alone_prunes_all_that_it_has_applied(pipeline, secrets):
         assert "nothing to change" in pipeline.apply(WEB)
         assert "- app/web" in pipeline.diff(WEB, "--prune", status=DIFFERS)
     pipeline.apply(WEB, "--prune")
-    assert pipeline.export() == before
+    # This schema has only a mark, and that stays.
+    assert pipeline.export() == before | {"schemas": every_section()["schemas"]}
     assert not pipeline.get("definitions")
     assert pipeline.files_with_marker() == []
 

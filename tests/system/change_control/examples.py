@@ -211,7 +211,8 @@ def _comparable(diff):
 def _patched(config, change):
     config = copy.deepcopy(config)
     for each in change:
-        *parents, last = each["path"].split("/")
+        names = each["path"].split("/")
+        *parents, last = (name.replace("~1", "/").replace("~0", "~") for name in names)
         parent = functools.reduce(dict.__getitem__, parents, config)
         if each["op"] == "remove":
             del parent[last]

@@ -183,6 +183,7 @@ def test_the_keys_of_one_and_two_dots_have_their_own_pages(page, cluster):
 
 
 def test_a_map_with_the_key_secret_is_plain_data(page, cluster):
+    cluster.output("config_schema_set", path="app/volume", schema={"secret": False})
     job = cluster.client.config_set("app/volume", {"secret": "tls-of-the-shop"}).job_id
     visit(page, "config/app/volume")
     expect(row(page, "Edit").locator("td")).to_contain_text(["secret", '"tls-of-the-shop"'])

@@ -9,6 +9,7 @@ import fcntl
 import os
 import pty
 import re
+import select
 import struct
 import subprocess
 import termios
@@ -72,9 +73,12 @@ class Terminal:
         shell = subprocess.Popen(argv, env=self.environment, cwd=self.folder, **streams)
         os.close(terminal)
         printed = b""
-        # Linux reports the end of a terminal as an error.
+        # Linux reports the end of a terminal as an error. A program that waits for an answer
+        # outlasts its shell, and ends when the terminal is closed.
         with contextlib.suppress(OSError):
-            while piece := os.read(reader, 65536):
+            while select.select([reader], [], [], DEADLINE_S + 5)[0]:
+                if not (piece := os.read(reader, 65536)):
+                    break
                 printed += piece
         os.close(reader)
         return shell.wait(), printed.decode().replace("\r\n", "\n")

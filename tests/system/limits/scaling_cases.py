@@ -79,6 +79,18 @@ def secrets(meter, size):
     meter("config_schema_set", MAP | {"schema": SECRETS["schema"] | {"type": "object"}})
 
 
+@scenario(100, **dict.fromkeys(["config_set", "config_merge", "config_change"], "secrets plain"))
+def answers_for_likely_secrets(meter, size):
+    value = dict.fromkeys(names(size, "n{}_token"), "a")
+    for job in ("config_set", "config_merge", "config_change"):
+        for answer in ("secrets", "plain"):
+            path = f"app/{job}/{answer}"
+            one, several = {"path": path, "value": value}, {"set": {path: value}}
+            params = several if job == "config_change" else one
+            meter(f"{job} with {answer}", params | {answer: [f"{path}/{key}" for key in value]})
+    meter("config_move", {"from": "app/config_set/secrets", "to": "app/moved"})
+
+
 @scenario(100, config_schema_set="schema")
 def schema_with_many_properties(meter, size):
     properties = dict.fromkeys(names(size), {"type": "string"})

@@ -11,6 +11,8 @@ from lab.records import wait_for_record
 from sign_on.logins import files_with
 
 REFUSING = ["user_ldap_set", "user_oidc_set", "db_import"]
+# These do not check that a certificate is whole.
+OTHERS = ["feed_set", "remote_volume_add", "device_set"]
 
 
 @pytest.fixture(scope="module")
@@ -42,10 +44,13 @@ def params(job, authority):
     return {"devices": "n1", "bmc": given} if job == "device_set" else given
 
 
-@pytest.mark.parametrize("job", REFUSING)
+@pytest.mark.parametrize("job", REFUSING + OTHERS)
 def test_a_private_key_is_refused_and_reaches_no_file(cluster, pair, job):
-    with pytest.raises(tiebeam.InvalidParameter, match="`authority`: it has a private key"):
-        cluster.exec(job, params(job, "".join(pair)))
+    words = f"`{'bmc' if job == 'device_set' else 'authority'}`: it has a private key"
+    for dry_run in (True, False):
+        with pytest.raises(tiebeam.InvalidParameter, match=words) as caught:
+            cluster.client.exec(job, params(job, "".join(pair)), dry_run=dry_run)
+        assert pair[1].splitlines()[2] not in str(caught.value)
     later = cluster.exec("config_set", path="app/ca", value=pair[0])
     wait_for_record(cluster, later.job_id)
     of_certificate, of_key = (pem.splitlines()[2] for pem in pair)
@@ -69,13 +74,6 @@ def test_a_file_from_windows_or_with_several_certificates_is_accepted(cluster, p
         assert cluster.exec("user_oidc_set", params("user_oidc_set", good)).ok
 
 
-@pytest.mark.parametrize("job", ["feed_set", "remote_volume_add", "device_set"])
-def test_a_job_that_accepts_a_private_key_warns(cluster, pair, job):
-    def warnings(authority, **options):
-        return str(cluster.client.exec(job, params(job, authority), **options).warnings)
-
-    assert "private key" not in warnings(pair[0], dry_run=True)
-    for dry_run in (True, False):
-        text = warnings("".join(pair), dry_run=dry_run)
-        assert "private key" in text and "/authority" in text
-        assert pair[1].splitlines()[2] not in text
+@pytest.mark.parametrize("job", OTHERS)
+def test_a_certificate_without_its_key_is_accepted(cluster, pair, job):
+    assert cluster.client.exec(job, params(job, pair[0]), dry_run=True).ok

@@ -35,7 +35,7 @@ def test_a_schedule_does_not_write_a_secret_that_lost_its_mark(cluster):
     cluster.output("schedule_add", name="k", cron="* * * * * *", job="config_set", params=params)
     cluster.output("schedule_pause", name="k")
     wait_for("no live run", lambda: not cluster.output("lock_list"))
-    cluster.output("config_schema_set", path="app/key", schema={})
+    cluster.output("config_schema_set", path="app/key", schema={"secret": False})
     cluster.output("schedule_resume", name="k")
     wait_for("a declined run", lambda: "declined" in str(cluster.output("schedule_list")))
     cluster.output("schedule_remove", name="k")

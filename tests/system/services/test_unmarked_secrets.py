@@ -1,8 +1,9 @@
-"""Secrets that nobody marked, that lose their mark, or that were marked too late."""
+"""Secrets that nobody marked, that lose their schema, or that were marked too late."""
 
 import json
 
 import pytest
+import tiebeam
 
 LEAKED = "typed-in-clear"
 MARKED = {"properties": {"password": {"secret": True}, "port": {}}, "additionalProperties": False}
@@ -13,29 +14,32 @@ def cluster(make_module_cluster):
     return make_module_cluster()
 
 
-def test_a_likely_secret_gets_a_warning_unless_a_schema_decides(cluster):
+def test_a_likely_secret_is_refused_unless_a_schema_decides(cluster):
     value = {f"n{number}": {"api_key": LEAKED} for number in range(7)} | {"host": "h"}
     params = {"path": "app/keys", "value": value}
     for options in ({"dry_run": True}, {}):
-        [warning] = cluster.client.exec("config_merge", params, **options).warnings
-        assert "app/keys/n4/api_key and 2 more" in warning and LEAKED not in warning
+        with pytest.raises(tiebeam.InvalidParameter) as caught:
+            cluster.client.exec("config_merge", params, **options)
+        assert caught.value.paths == [f"app/keys/n{number}/api_key" for number in range(7)]
+        assert LEAKED not in str(caught.value)
     for is_secret in (True, False):
         schema = {"properties": {"token": {"secret": is_secret}}}
         cluster.output("config_schema_set", path=f"app/{is_secret}", schema=schema)
         assert not cluster.client.config_set(f"app/{is_secret}/token", "t").warnings
 
 
-def test_each_way_to_lose_a_mark_warns(cluster):
-    marked = cluster.exec("config_schema_set", path="app/lost", schema=MARKED).revision
-    cluster.client.config_set("app/lost/password", "first")
-    for job, params, warns in [
-        ("config_schema_set", {"path": "app/lost", "schema": None}, True),
-        ("config_schema_set", {"path": "app/lost", "schema": {"type": "object"}}, True),
-        ("config_schema_set", {"path": "app/lost", "schema": MARKED | {"type": "object"}}, False),
-        ("config_undo", {"revision": marked}, True),
-    ]:
-        warnings = cluster.client.exec(job, params, dry_run=True).warnings
-        assert ("app/lost/password" in str(warnings)) == warns, params
+@pytest.mark.parametrize("way", ["delete", "replace", "undo"])
+def test_a_mark_outlasts_its_schema(cluster, way):
+    path = f"app/{way}"
+    marked = cluster.exec("config_schema_set", path=path, schema=MARKED).revision
+    job, params = {
+        "delete": ("config_schema_set", {"path": path, "schema": None}),
+        "replace": ("config_schema_set", {"path": path, "schema": {"type": "object"}}),
+        "undo": ("config_undo", {"revision": marked}),
+    }[way]
+    cluster.output(job, params)
+    cluster.client.config_set(path, {"password": LEAKED, "forbidden_before": 1})
+    assert list(cluster.client.config_get(f"{path}/password")) == ["secret"]
 
 
 def test_a_value_that_fails_a_schema_with_secrets_is_in_no_record(cluster):
@@ -53,7 +57,8 @@ def test_a_value_that_fails_a_schema_with_secrets_is_in_no_record(cluster):
 
 
 def test_a_holder_without_reveal_reads_no_old_clear_value(cluster):
-    first = cluster.client.config_set("app/old", {"password": LEAKED, "port": 1}).revision
+    old = {"password": LEAKED, "port": 1}
+    first = cluster.client.config_set("app/old", old, plain=["app/old/password"]).revision
     deleted = cluster.exec("config_delete", path="app/old/password").revision
     cluster.output("config_schema_set", path="app/old", schema=MARKED)
     reads = [
@@ -76,15 +81,16 @@ def test_a_holder_without_reveal_reads_no_old_clear_value(cluster):
 
 
 def test_a_revert_encrypts_a_value_whose_path_was_marked_meanwhile(cluster):
-    cluster.client.config_set("app/late/password", LEAKED)
+    cluster.client.config_set("app/late/password", LEAKED, secret=False)
     params = {"path": "app/late/password"}
     change = cluster.client.exec("config_delete", params, confirm_within_s=3600)
     cluster.output("config_schema_set", path="app/late", schema=MARKED)
     assert LEAKED not in str(cluster.output("config_revert", job_id=change.job_id))
     assert cluster.client.config_get("app/late/password", reveal=True) == LEAKED
-    unmark = {"path": "app/late", "schema": None}
+    unmark = {"path": "app/late", "schema": {"properties": {"password": {"secret": False}}}}
     change = cluster.client.exec("config_schema_set", unmark, confirm_within_s=3600)
     cluster.client.config_set("app/late/password", LEAKED)
+    assert cluster.client.config_get("app/late/password") == LEAKED
     cluster.output("config_revert", job_id=change.job_id)
     assert LEAKED not in str(cluster.client.config_get("app/late"))
 

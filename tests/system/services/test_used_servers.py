@@ -178,8 +178,8 @@ def test_undo_restores_a_template_and_its_files(site, cluster):
     cluster.cli("config", "undo", renamed.job_id, "--yes", "--wait")
     assert site.texts("loaded") == ["good"] * 3
     added = cluster.exec("schedule_add", name="s", cron="@yearly", job="node_list").job_id
-    assert "use the jobs of the group sched" in cluster.cli("config", "undo", added, "-y").stderr
-    assert cluster.cli("config", "undo", added, "-y", "--strict", check=False).returncode == 1
+    ended = cluster.cli("config", "undo", added, "-y", check=False)
+    assert ended.returncode == 1 and "use the jobs of the group sched" in ended.stderr
 
 
 def test_a_node_that_starts_without_its_file_gets_it(site, cluster):

@@ -237,9 +237,9 @@ def test_undo_rollback_and_revert_skip_users_and_settings(cluster, slapd):
     name = logged_in(cluster, slapd)
     locked = cluster.exec("user_modify", username=name, login_enabled=False).revision
     cluster.output("user_ldap_set", slapd.settings(recheck_s=77))
-    for job, revision in [("config_undo", locked), ("config_rollback", before)]:
-        warnings = str(cluster.exec(job, revision=revision).check().warnings)
-        assert f"users/{name}: comes from LDAP" in warnings
+    undo, why = cluster.exec("config_undo", revision=locked), f"users/{name}: comes from LDAP"
+    assert undo.name == "FAILED" and why in undo.description
+    assert why in str(cluster.exec("config_rollback", revision=before).check().warnings)
     assert entry(cluster, name)["locked"]
     assert cluster.client.config_get("sign_on/ldap/recheck_s") == 77
     unlock = {"username": name, "login_enabled": True}

@@ -118,7 +118,7 @@ def test_a_nested_secret_is_left_out_too(cluster):
     assert json.loads(ended.stdout) == {"a/b": {"host": "db1"}} and vault.secret in ended.stderr
 
 
-def test_reveal_needs_its_right_warns_and_is_recorded(cluster):
+def test_reveal_needs_its_right_and_is_recorded(cluster):
     vault = Vault(cluster)
     cluster.user("ann", "exausers")
     permit = {"to": "ann", "may": ["config_get"], "paths": [vault.path]}
@@ -129,8 +129,7 @@ def test_reveal_needs_its_right_warns_and_is_recorded(cluster):
     assert denied.returncode and not denied.stdout and "reveal" in denied.stderr
     cluster.output("permit_issue", permit, reveal=True)
     ended = export(cluster, vault.path, "--reveal", "--format", "json", user="ann")
-    assert json.loads(ended.stdout) == vault.first
-    assert "warning" in ended.stderr and "history" in ended.stderr
+    assert json.loads(ended.stdout) == vault.first and not ended.stderr
     wait_for("the record", lambda: "secret_read" in cluster.cli("history", "--by", "ann").stdout)
     assert vault.first["pw"] not in str(list(cluster.client.history()))
 

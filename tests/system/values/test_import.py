@@ -258,7 +258,7 @@ def test_a_dry_run_saves_a_plan_for_an_approval(cluster, shell, load, path):
         rule.turn_off()
 
 
-def test_the_warnings_command_keeps_secrets_out_of_the_history(cluster, shell, load, path):
+def test_one_flag_keeps_secrets_out_of_the_history(cluster, load, path):
     password, word = "Zq7vK2xW9pYc", "Lm4Rt8Hs3dNb"
     schema = {"properties": {"PORT": {"enum": ["80"]}}, "additionalProperties": {"type": "string"}}
     cluster.output("config_schema_set", path=path, schema=schema)
@@ -266,12 +266,10 @@ def test_the_warnings_command_keeps_secrets_out_of_the_history(cluster, shell, l
     values = secrets | {"PORT": "80", "WORD": word}
     text = assignments(values)
     said = load(".env", text, "--dry-run", status=2)
-    assert "no plan is saved" in said
-    command = re.search("tiebeam (config_schema_set .*)", said)[1]
-    assert command in load(".env", text, "", status=1, typed="n\n")
-    shell(command)
+    assert "--secret" in said and "tiebeam apply" not in said and password not in said
+    assert "Encrypt these 3 values?" in load(".env", text, "", status=2, typed="n\n")
 
-    for flags in ("--dry-run", "--yes"):
+    for flags in ("--dry-run --secret", "--yes --secret"):
         said = load(".env", text, flags)
         assert "looks like a secret" not in said and password not in said
     assert cluster.client.config_get(path, reveal=True) == values
@@ -309,7 +307,7 @@ class TestRealFiles:
     @pytest.mark.parametrize("file", real_files(), ids=lambda file: file.name)
     def test_each_value_is_what_the_formats_own_reader_gives(self, cluster, path, file):
         flags = ["--format", "etcd"] if file.suffix == ".etcd" else []
-        cluster.cli("config", "import", file, "--path", path, "--yes", *flags)
+        cluster.cli("config", "import", file, "--path", path, "--yes", "--plain", *flags)
         assert_stored(cluster, path, READERS[file.suffix](file))
 
 

@@ -1,4 +1,4 @@
-"""`config undo --secrets` brings back what a change has replaced, and nothing else reaches it."""
+"""`config undo` brings back what a change has replaced, and nothing else reaches it."""
 
 import json
 import shutil
@@ -20,13 +20,11 @@ from values.vault import (
     new_password,
     new_path,
     old_secrets,
-    printed_command,
     revealed,
     revision,
     shell_of,
 )
 
-WAY_BACK = "config undo --secrets"
 # The key under which State stores a ciphertext.
 SEALED = "$sealed"
 LOSSES = {
@@ -69,38 +67,29 @@ def loss(request, shell, vault, tmp_path):
 
 
 def undo(cluster, change, by=None):
-    params = {"revision": change.revision, "secrets": True}
-    return (by or cluster.client).exec("config_undo", params, check=False)
+    return (by or cluster.client).exec("config_undo", {"revision": change.revision}, check=False)
 
 
 def assert_not_kept(cluster, change, vault):
     before = revision(cluster)
     ended = undo(cluster, change)
-    assert ended.name == "FAILED" and f"{vault.secret} is not kept" in ended.description
+    assert ended.name == "FAILED" and f"not kept any more: {vault.secret}" in ended.description
+    assert "--secrets=false" in ended.description
     assert revision(cluster) == before
 
 
-def test_the_change_warns_and_one_undo_brings_all_back(cluster, shell, vault, loss):
-    assert any(vault.secret in line and WAY_BACK in line for line in loss.splitlines()), loss
-    said = shell("config undo last --secrets --strict --yes")
-    assert "warning" not in said and vault.first["pw"] not in said + loss
+def test_one_undo_brings_all_back(cluster, shell, vault, loss):
+    said = shell("config undo last --strict --yes")
+    assert "warning" not in said + loss and vault.first["pw"] not in said + loss
     assert revealed(cluster, vault.path) == vault.first
 
 
-def test_a_plain_undo_prints_the_command_that_completes_it(cluster, shell, vault, loss):
-    said = shell("config undo last --yes")
-    now = revealed(cluster, vault.path)
-    assert now["host"] == "db1" and now.get("pw") != vault.first["pw"]
-    shell(printed_command(said), typed="y\n")
-    assert revealed(cluster, vault.path) == vault.first
-
-
-def test_a_plain_undo_can_be_completed_if_a_text_has_replaced_the_map(cluster, shell, vault):
+@pytest.mark.parametrize("flag", ["", "--secrets", "--secrets=false"])
+def test_a_map_returns_if_a_text_has_replaced_it(cluster, shell, vault, flag):
     cluster.client.config_set(vault.path, "off")
-    said = shell("config undo last --yes")
-    assert revealed(cluster, vault.path) == {"host": "db1"}
-    shell(printed_command(said), typed="y\n")
-    assert revealed(cluster, vault.path) == vault.first
+    shell(f"config undo last {flag} --yes")
+    expected = {"host": "db1"} if flag == "--secrets=false" else vault.first
+    assert revealed(cluster, vault.path) == expected
 
 
 def test_a_change_that_names_its_secret_or_keeps_it_does_not_warn(cluster, shell, vault, tmp_path):
@@ -110,7 +99,7 @@ def test_a_change_that_names_its_secret_or_keeps_it_does_not_warn(cluster, shell
         assert "warning" not in shell(f"config import {file} --path {vault.path}", typed="y\n")
     assert not cluster.client.config_set(vault.path, vault.first).warnings
     assert "warning" not in shell(f"config set {vault.secret} other")
-    shell("config undo last --secrets --yes")
+    shell("config undo last --yes")
     assert revealed(cluster, vault.path) == vault.first
 
 
@@ -149,7 +138,7 @@ def test_no_read_reaches_a_kept_secret(cluster, admin, shell, vault, tmp_path):
         assert reads[0].returncode == 1
         shown = [read.stdout + read.stderr for read in reads]
         shown += [str(revealed(cluster, "app")), str(admin.config_get(""))]
-        params = {"revision": change.revision, "secrets": True}
+        params = {"revision": change.revision}
         shown.append(str(admin.exec("config_undo", params, dry_run=True).plan))
         undone = undo(cluster, change).check()
         receiver.about(wait_for_record(cluster, undone.job_id))
@@ -185,7 +174,13 @@ def test_a_copy_of_a_hash_does_not_become_the_secret(cluster):
     vault, public = Vault(cluster, f"{team.path}/db"), f"{team.path}/pub"
     cluster.output("permit_issue", to=team.name, may=["config_get"], paths=[public], reveal=True)
     with team.client() as client:
-        client.config_set(public, {"stays": 1, "x": client.config_get(vault.secret)})
+        shown = client.config_get(vault.secret)
+        with pytest.raises(tiebeam.JobFailed, match="only the hash"):
+            client.config_set(public, {"stays": 1, "x": shown})
+        client.config_set(public, {"stays": 1})
+        # A hash can still be put together from its parts.
+        client.config_set(f"{public}/x/secret", shown["secret"], secret=False)
+        assert client.config_get(f"{public}/x") == shown
         change = client.config_change(delete=[f"{public}/x", vault.secret])
         undo(cluster, change, by=client)
         assert vault.first["pw"] not in str(client.config_get(public, reveal=True))
@@ -193,13 +188,15 @@ def test_a_copy_of_a_hash_does_not_become_the_secret(cluster):
 
 def test_only_an_approval_frees_it_from_the_rule(cluster, admin, vault):
     change = admin.config_set(vault.path, {"host": "db2"})
-    params = {"revision": change.revision, "secrets": True}
+    params = {"revision": change.revision}
     rule = Rule(cluster).turn_on(free_paths=[vault.path])
     try:
         with rule.free_permit("config_undo", "config_set", paths=[vault.path]):
             assert_refused(admin, "config_undo", params)
+            assert_refused(admin, "config_undo", params | {"secrets": True})
             admin.exec("config_undo", params | {"secrets": False})
         assert revealed(cluster, vault.path) == {"host": "db1"}
+        admin.config_set(f"{vault.path}/host", "db2")
         rule.run("config_undo", params)
     finally:
         rule.turn_off()
@@ -212,7 +209,8 @@ def test_a_new_key_drops_kept_secrets_and_old_ciphertexts_are_named(cluster, adm
     mark(cluster, moved)
     cluster.output("cluster_key_rotate")
     assert_not_kept(cluster, change, vault)
-    assert "--secrets" not in str(cluster.exec("config_undo", revision=change.revision).warnings)
+    cluster.output("config_undo", revision=change.revision, secrets=False)
+    assert revealed(cluster, vault.path) == {"host": "db1"}
 
     def assert_named(result, path):
         [warning] = (line for line in result.check().warnings if "old_secrets" in line)

@@ -7,7 +7,7 @@ from lab.approvals import Rule, assert_refused, plan_in
 from lab.folders import files_with
 from lab.records import wait_for_record
 from lab.watchers import Service
-from values.vault import Vault, mark, new_path, printed_command, revealed, revision, shell_of
+from values.vault import Vault, mark, new_path, revealed, revision, shell_of
 
 RIGHTS = ["config_get", "config_delete", "config_set"]
 
@@ -96,17 +96,12 @@ def test_a_move_can_be_undone_and_redone_without_a_flag(make_cluster, new_key_be
             cluster.output("cluster_key_rotate")
         change = cluster.exec("config_undo", revision=change.revision).check()
         assert_only_at(cluster, vault, path, other)
-        assert "--secrets" not in str(change.warnings)
 
 
-def test_an_undo_to_an_unmarked_path_prints_the_command_that_marks_it(
-    cluster, admin, shell, vault, target
-):
+def test_an_undo_to_a_path_without_its_schema_leaves_a_secret(cluster, admin, shell, vault, target):
     moved = move(admin, vault.path, target)
     cluster.output("config_schema_set", path=vault.path, schema=None)
-    said = shell(f"config undo {moved.revision} --yes")
-    assert "warning" in said and "in clear" in said, said
-    shell(printed_command(said))
+    assert "warning" not in shell(f"config undo {moved.revision} --yes")
     assert_only_at(cluster, vault, vault.path, target)
     admin.config_set(vault.secret, "second")
     assert list(admin.config_get(vault.secret)) == ["secret"]
@@ -123,16 +118,16 @@ def test_a_preview_moves_nothing_and_its_plan_applies(cluster, shell, vault, tar
 
 
 @pytest.mark.parametrize("below", ["", "/pw"])
-def test_without_a_mark_it_prints_the_command_that_helps(cluster, shell, vault, below):
+def test_a_move_marks_its_target(cluster, admin, shell, vault, below):
     target = new_path()
-    line = f"config move {vault.path}{below} {target}{below} --yes"
     before = revision(cluster)
-    said = shell(line, status=1)
-    assert "DECLINED" in said and f"{target}/pw" in said and revision(cluster) == before
-    shell(printed_command(said))
-    shell(line)
+    shell(f"config move {vault.path}{below} {target}{below} --yes")
+    assert revision(cluster) == before + 1
     assert revealed(cluster, f"{target}/pw") == vault.first["pw"]
-    assert vault.first["pw"] not in str(cluster.client.config_get(target))
+    assert vault.first["pw"] not in str(admin.config_get(target))
+    admin.config_delete(target)
+    admin.config_set(f"{target}/pw", "second")
+    assert list(admin.config_get(f"{target}/pw")) == ["secret"]
 
 
 def test_bad_input_is_named(cluster, admin, vault, target):

@@ -1,4 +1,4 @@
-"""Warnings of a password in clear, of a hash in a secret's place, and of a changed `.env` file."""
+"""Imports with a password in clear or a hash in a secret's place, and warnings of a `.env` file."""
 
 import base64
 import json
@@ -11,9 +11,9 @@ from lab.render import Server
 from lab.templates import Template, open_cluster
 from lab.watchers import Service
 from values.application import Application
-from values.vault import Vault, new_password, new_path, printed_command, revealed, shell_of
+from values.vault import Vault, new_password, new_path, revealed, revision, shell_of
 
-NOT_COPIED = "no secret was copied"
+NOT_COPIED = "only the hash of a secret"
 RENDERED = "the hash of a secret"
 # WORD stands for a password.
 HIDDEN = {
@@ -65,20 +65,26 @@ def warnings(said):
     return "\n".join(line for line in said.splitlines() if line.startswith("warning:"))
 
 
+def store_hash(cluster, path, vault):
+    """Puts a hash together from its parts, as an older release may have stored it whole."""
+    shown = cluster.client.config_get(vault.secret)
+    change = cluster.client.config_set(f"{path}/secret", shown["secret"], secret=False)
+    assert cluster.client.config_get(path) == shown
+    return change
+
+
 def assert_in_no_file(cluster, word):
     wait_for_record(cluster, cluster.client.config_set(new_path(), 1).job_id)
     assert not files_with(cluster.nodes[0], word)
 
 
 @pytest.mark.parametrize("key", HIDDEN)
-def test_a_hidden_password_is_named_and_its_dry_run_leaves_nothing(cluster, shell, load, path, key):
+def test_a_hidden_password_is_named_and_its_dry_run_leaves_nothing(cluster, load, path, key):
     password = new_password()
     values = {key: HIDDEN[key].replace("WORD", password)}
-    said = load(values, "--dry-run")
-    assert f"{path}/{key}" in warnings(said) and password not in warnings(said)
-    assert "no plan is saved" in said
-    shell(printed_command(said))
-    assert not warnings(load(values))
+    said = load(values, "--dry-run", status=2)
+    assert f"{path}/{key}" in said and password not in said and "tiebeam apply" not in said
+    assert not warnings(load(values, "--yes --secret"))
     assert revealed(cluster, path) == values
     assert_in_no_file(cluster, password)
 
@@ -90,60 +96,69 @@ def test_an_export_of_consul_with_whole_files(cluster, load, path):
         {"key": key, "flags": 0, "value": base64.b64encode(text.encode()).decode()}
         for key, text in files.items()
     ]
-    said = warnings(load(json.dumps(rows), "--format consul --dry-run"))
+    said = load(json.dumps(rows), "--format consul --dry-run", status=2)
     assert all(f"{path}/{key}" in said for key in files)
     assert_in_no_file(cluster, password)
 
 
-def test_a_number_counts_as_a_password_and_a_real_change_warns(shell, path):
+def test_a_number_counts_as_a_password(shell, path):
     for key in ("password", "db_passwd"):
-        assert f"{path}/{key}" in warnings(shell(f"config set {path}/{key} 12345678"))
+        assert f"{path}/{key}" in shell(f"config set {path}/{key} 12345678", status=2)
 
 
-def test_the_status_of_a_dry_run_stays_as_released(load):
+def test_a_dry_run_saves_a_plan_only_without_a_likely_secret(load):
     assert "tiebeam apply" in (said := load(HARMLESS, "--dry-run")) and not warnings(said)
-    assert "tiebeam apply" in load({"DB_PASSWORD_PROD": "none-at-all"}, "--dry-run --yes")
-    load({"DB_PASSWORD": "word", "DB_PASSWORD_PROD": "word"}, "--dry-run", status=2)
+    likely = {"DB_PASSWORD_PROD": "none-at-all"}
+    assert "tiebeam apply" not in load(likely, "--dry-run --yes", status=2)
+    assert "tiebeam apply" in load(likely, "--dry-run --plain")
 
 
-def test_a_copied_hash_gets_a_warning_once(cluster, shell, load, path):
+def test_a_copied_hash_is_refused(cluster, shell, load, path):
     vault = Vault(cluster)
-    shown = shell(f"config get {vault.path}")
-    said = warnings(load(shown, name="copy.yaml"))
+    shown, before = shell(f"config get {vault.path}"), revision(cluster)
+    said = load(shown, name="copy.yaml", status=1)
     assert f"{path}/pw" in said and NOT_COPIED in said and "config move" in said
-    assert not cluster.client.config_update(path, lambda old: old | {"host": "db2"}).warnings
+    assert revision(cluster) == before
     assert not warnings(load(shown, name="copy.yaml", to=vault.path))
 
 
+def test_a_map_with_a_stored_hash_can_be_written_back(cluster, path):
+    store_hash(cluster, f"{path}/pw", Vault(cluster))
+    assert not cluster.client.config_update(path, lambda old: old | {"host": "db2"}).warnings
+
+
 @pytest.mark.parametrize("way", ["change", "edit"])
-def test_a_rename_by_hand_warns_and_can_be_undone(cluster, shell, way):
+def test_a_rename_by_hand_is_refused(cluster, shell, way):
     vault = Vault(cluster)
     if way == "edit":
-        said = shell(f"config edit {vault.path}", typed="y\n", EDITOR="/bin/sed -i s/^pw:/word:/")
+        editor = "/bin/sed -i s/^pw:/word:/"
+        said = shell(f"config edit {vault.path}", status=1, typed="n\n", EDITOR=editor)
     else:
         renamed = json.dumps({f"{vault.path}/word": cluster.client.config_get(vault.secret)})
-        said = shell(f"config_change --set '{renamed}' --delete '[{vault.secret}]'")
-    assert f"{vault.path}/word" in warnings(said) and NOT_COPIED in said
-    shell("config undo last --secrets --yes")
+        said = shell(f"config_change --set '{renamed}' --delete '[{vault.secret}]'", status=1)
+    assert f"{vault.path}/word" in said and NOT_COPIED in said
     assert revealed(cluster, vault.path) == vault.first
-    assert f"deletes a secret: {vault.secret}" in said
 
 
-def test_a_server_warns_if_a_hash_reaches_its_file(cluster, tmp_path):
+def test_no_hash_reaches_a_servers_file(cluster, tmp_path):
     service = Service(cluster, reveal=True)
     vault, server = Vault(cluster, service.path), Server(service, tmp_path)
-    cluster.client.config_set(f"{vault.path}/copy", cluster.client.config_get(vault.secret))
+    store_hash(cluster, f"{vault.path}/copy", vault)
     server.write_template("{{ VALUE.pw }}")
     assert RENDERED not in server.render() and server.text() == vault.first["pw"]
     server.write_template("{{ VALUE.copy }}")
-    assert f"{RENDERED} in place of {vault.path}/copy" in warnings(server.render())
+    assert f"{RENDERED} in place of {vault.path}/copy" in server.render(status=1)
+    assert server.text() == vault.first["pw"]
 
 
-def test_a_rollout_warns_if_a_hash_reaches_a_nodes_file(cluster):
+def test_no_hash_reaches_a_nodes_file(cluster):
     site = Template(cluster, "copied")
+    site.change({"pw": {}})
     site.install()
-    change = site.change({"pw": cluster.client.config_get(Vault(cluster).secret)})
-    assert f"{RENDERED} in place of app/copied/pw" in str(site.wait(change).check().warnings)
+    before = site.text()
+    ended = site.wait(store_hash(cluster, "app/copied/pw", Vault(cluster)))
+    assert not ended.ok and f"{RENDERED} in place of app/copied/pw" in ended.description
+    assert site.text() == before
 
 
 def test_keep_case_gives_a_program_the_names_of_its_file(cluster, load, tmp_path):
@@ -167,16 +182,10 @@ def test_a_reference_in_a_dotenv_file_is_named(cluster, load, path):
     assert not warnings(load({"url": "pg://${HOST}/shop"}))
 
 
-def test_the_printed_command_reads_no_file_that_a_key_names(cluster, shell, load, path, tmp_path):
-    content, note = new_password(), tmp_path / "note"
-    note.write_text(content)
-    key = "{< note}_password"
-    said = load({key: "word"}, "--dry-run", status=2)
-    assert "rename" in warnings(said) and "config_schema_set" not in said
-    said = load({key: "word", "db_password": "word"}, "--dry-run", status=2)
-    assert "rename" in warnings(said)
-    with pytest.MonkeyPatch.context() as patch:
-        patch.chdir(tmp_path)
-        shell(printed_command(said))
-    assert not warnings(load({"db_password": "word"}))
+def test_an_answer_reads_no_file_that_a_key_names(cluster, load, path, tmp_path, monkeypatch):
+    content, values = new_password(), {"{< note}_password": "word"}
+    (tmp_path / "note").write_text(content)
+    monkeypatch.chdir(tmp_path)
+    assert content not in load(values, "--dry-run", status=2) + load(values, "--yes --secret")
+    assert revealed(cluster, path) == values != cluster.client.config_get(path)
     assert_in_no_file(cluster, content)

@@ -10,7 +10,7 @@ from lab.folders import CHECKOUT, files_with
 from lab.records import wait_for_record
 from lab.servers import report
 from lab.watchers import Service
-from values.vault import new_password, printed_command, revealed, revision, shell_of
+from values.vault import new_password, revealed, revision, shell_of
 
 MARK = "config_schema_set/secrets"
 OLD_VERBS = ["get", "set", "merge", "delete", "log", "diff", "blame", "undo"]
@@ -52,17 +52,17 @@ def test_from_a_dotenv_file_to_an_undone_password(cluster, tmp_path):
 
     file.write_text(f"DB_HOST=db1\nDB_PASSWORD={password}\n")
     load = f"config import {file} --path app/shop"
-    sam(printed_command(sam(load, status=1, typed="n\n")))
-    assert "warning" not in sam(load, typed="y\n")
+    assert "--secret" in sam(f"{load} --yes", status=2)
+    assert "warning" not in sam(f"{load} --secret", typed="y\n")
     sam(f"config set app/shop/SEAL {token} --secret")
     assert start() == ["db1", password, token]
 
     file.write_text(f"DB_HOST=db2\nDB_PASSWORD={broken}\n")
-    assert "config undo --secrets" in sam(load, typed="y\n")
+    assert "warning" not in sam(load, typed="y\n")
     assert start() == ["db2", broken, token]
     # The newest change of the cluster is not the team's.
     cluster.client.config_set("app/other", 1)
-    sam("config undo last --secrets", typed="y\n")
+    sam("config undo last", typed="y\n")
     assert start() == ["db1", password, token]
     assert cluster.client.config_get("app/other") == 1
 

@@ -70,21 +70,24 @@ def make_vault(cluster, path):
 
 def check_that_a_declined_password_is_nowhere(cluster, shell):
     site = Template(cluster, "leak")
-    site.change({"DB_PASS": "unset"})
-    site.install("{{ app.leak.DB_PASS }}", check=["/bin/sh", "-c", "true"])
+    site.change({"WORD": "unset"})
+    site.install("{{ app.leak.WORD }}", check=["/bin/sh", "-c", "true"])
     names = ["DB_PASS", "ES_PASS", "SECRET_KEY_BASE", "AWS_SECRET_ACCESS_KEY"]
-    Path("new.json").write_text(json.dumps(dict.fromkeys(names, PASSWORD)))
+    Path("likely.json").write_text(json.dumps(dict.fromkeys(names, PASSWORD)))
+    said = shell("config import likely.json --path app/leak", status=2, typed="n\n")
+    # The guess misses this key, so the preview has its value.
+    Path("missed.json").write_text(json.dumps({"WORD": PASSWORD}))
+    assert PASSWORD in shell("config import missed.json --path app/leak", status=1, typed="n\n")
+    for file in ("likely.json", "missed.json"):
+        shell(f"config import {file} --path app/leak", status=2)
     editor = f"/bin/sed -i s/unset/{PASSWORD}/"
-    said = shell("config import new.json --path app/leak", status=1, typed="n\n")
-    shell("config import new.json --path app/leak", status=2)
     assert PASSWORD in shell("config edit app/leak", status=1, typed="n\n", EDITOR=editor)
     # A later, recorded dry run shows that the search finds what a node keeps.
-    archived(cluster, site.change({"DB_PASS": PASSWORD[::-1]}, dry_run=True))
+    archived(cluster, site.change({"WORD": PASSWORD[::-1]}, dry_run=True))
     wait_for("the recorded word", lambda: all(files_with(n, PASSWORD[::-1]) for n in cluster.nodes))
     assert not [file for node in cluster.nodes for file in files_with(node, PASSWORD)]
     assert PASSWORD not in cluster.cli("history", "export").stdout
-    warning = re.search(r"warning: .*looks like a secret.*", said)[0]
-    assert all(name in warning for name in names), warning
+    assert all(f"app/leak/{name}" in said for name in names) and PASSWORD not in said, said
 
 
 def test_no_file_has_the_password_of_a_declined_import_or_edit(cluster, shell):
@@ -135,18 +138,15 @@ def test_an_import_of_the_same_secret_has_nothing_to_change(cluster, admin, shel
     assert admin.config_get("app/same/pw", reveal=True) == "other"
 
 
-def test_a_deleted_secret_is_named_before_and_after(cluster, shell):
-    before = make_vault(cluster, "app/lost").revision
-    said = shell("config delete app/lost", typed="y\n").partition("[y/N]")[0]
-    assert re.search(r"warning: .*app/lost/pw.*config undo --secrets", said), said
-    for line in (f"undo {before + 1}", f"rollback {before}"):
-        said = shell(f"config {line} --yes", status=1)
-        assert "`pw` is missing" in said and "app/lost/pw" in said
-        assert f"config get PATH --revision {before}" in said
-    old = json.loads(shell(f"config get app/lost --revision {before} --json"))
-    Path("old.json").write_text(json.dumps(old | {"pw": "new"}))
-    shell("config import old.json --path app/lost --yes")
-    assert_stored(cluster, "app/lost/port", 80)
+@pytest.mark.parametrize("way", ["undo", "rollback"])
+def test_a_deleted_value_returns_only_with_the_secret_that_it_requires(cluster, admin, shell, way):
+    path = f"app/lost-{way}"
+    before = make_vault(cluster, path).revision
+    assert "warning" not in shell(f"config delete {path}", typed="y\n")
+    line = f"config {way} {before + 1 if way == 'undo' else before} --yes"
+    assert "`pw` is missing" in shell(f"{line} --secrets=false", status=1)
+    shell(line)
+    assert admin.config_get(path, reveal=True) == {"port": 80, "pw": "right"}
 
 
 def test_a_holder_undoes_a_first_key_and_later_ones_stay(cluster, admin, holder):
@@ -295,19 +295,6 @@ def old_cluster(older, tmp_path_factory):
     cluster.nodes[0].program = older
     with cluster:
         yield cluster
-
-
-@pytest.mark.long
-@pytest.mark.released
-@pytest.mark.older_release
-def test_an_older_master_previews_after_a_warning(old_cluster, tmp_path):
-    with pytest.raises(tiebeam.InvalidParameter, match="volatile"):
-        old_cluster.client.config_set("app/db", 1, **UNRECORDED)
-    (tmp_path / "db.yaml").write_text("DB_PASS: x")
-    shell = Shell(old_cluster.cli_environment())
-    said = shell(f"config import {tmp_path}/db.yaml --path app/db", typed="y\n")
-    assert re.match(r"warning: this older master .*app/db/DB_PASS\n\+ app/db", said), said
-    assert_stored(old_cluster, "app/db", {"DB_PASS": "x"})
 
 
 @pytest.mark.long

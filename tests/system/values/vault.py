@@ -1,7 +1,6 @@
-"""A path of one test with a secret below it, and the commands that warnings print."""
+"""A path of one test with a secret below it."""
 
 import itertools
-import re
 import secrets
 
 from lab.shell import Shell
@@ -36,13 +35,6 @@ def old_secrets(cluster):
 
 def shell_of(cluster, user="admin"):
     return Shell(cluster.cli_environment(user))
-
-
-def printed_command(said):
-    """The arguments of the first command that a message tells its reader to run."""
-    found = re.search(r"(?:run|with): tiebeam (.*)", said)
-    assert found, said
-    return found[1]
 
 
 class Vault:
