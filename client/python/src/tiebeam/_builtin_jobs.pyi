@@ -177,7 +177,8 @@ class BuiltInJobs(Generic[R]):
         Args:
             key: the private key, in PEM format
             cert: the certificate followed by its chain, if any, in PEM format
-            ca: the CA certificate that the chain leads to, in PEM format
+            ca: the CA certificate that the chain leads to, in PEM format; the present one stays for
+                client certificates unless you give null
             verify_cert: true refuses a certificate whose issuer is missing, and false skips the
                 chain check
             force: accept the certificate even if it does not cover every node's address (default:
@@ -259,11 +260,12 @@ class BuiltInJobs(Generic[R]):
         """
         Freeze paths or jobs for a time. A job that begins during the freeze is declined if it is in
         `jobs`, or changes a value in `paths`. Undo, rollback and revert always pass. This job needs
-        a reason, which everybody can read. It waits for changes of `paths` that are under way, and
-        returns `{name, from, until}`.
+        a reason, which everybody can read. A freeze of this name that has not ended keeps each
+        field that you do not give, and null resets one. The job waits for changes of `paths` that
+        are under way, and returns `{name, from, until}`.
 
         Args:
-            name: the freeze's name; a freeze of this name is replaced
+            name: the freeze's name
             paths: the frozen paths, in app or templates
             jobs: the frozen jobs: those of plug-ins, and those that act on databases, devices,
                 files or nodes
@@ -392,6 +394,8 @@ class BuiltInJobs(Generic[R]):
         set: Mapping[str, Any] | None = ...,
         delete: Sequence[Any] | None = ...,
         expect: Mapping[str, Any] | None = ...,
+        secrets: Sequence[Any] | None = ...,
+        plain: Sequence[Any] | None = ...,
     ) -> R:
         """
         Set and delete several values in one revision. Makes all of these changes below `app`, or
@@ -405,6 +409,10 @@ class BuiltInJobs(Generic[R]):
             delete: the paths to delete
             expect: for each path, the expected revision of the last change at or below it, or 0 if
                 the path must not exist
+            secrets: the paths among these values that are secrets; they are encrypted, now and from
+                now on
+            plain: the paths among these values that only look like secrets; they are stored in
+                clear, now and from now on
         """
     def config_confirm(
         self, *,
@@ -496,6 +504,8 @@ class BuiltInJobs(Generic[R]):
         value: Mapping[str, Any],
         expect_revision: int | str | None = ...,
         nulls: str | None = ...,
+        secrets: Sequence[Any] | None = ...,
+        plain: Sequence[Any] | None = ...,
     ) -> R:
         """
         Merge a map into the `app` section of the configuration. Follows RFC 7396: maps are merged,
@@ -511,6 +521,10 @@ class BuiltInJobs(Generic[R]):
             expect_revision: the expected revision of the last change at or below the path, or 0 if
                 the path must not exist
             nulls: what a null does: `remove` removes the key, and `keep` stores the null as a value
+            secrets: the paths among these values that are secrets; they are encrypted, now and from
+                now on
+            plain: the paths among these values that only look like secrets; they are stored in
+                clear, now and from now on
         """
     def config_move(
         self, *,
@@ -519,9 +533,10 @@ class BuiltInJobs(Generic[R]):
     ) -> R:
         """
         Rename a value or a subtree, with its secrets. Moves what is at `from` to `to` in one
-        revision. Schemas and permits stay where they are, and a schema at `to` must mark each
-        secret. One permit must allow `config_get` and `config_delete` for `from`, and `config_set`
-        for `to`. Returns the diff.
+        revision, with the schemas at and below `from`. A secret stays one, and must pass the
+        schemas of its new path. Permits stay where they are. One permit must allow `config_get` and
+        `config_delete` for `from`, and `config_set` for `to`, and only an administrator moves a
+        schema with rules. Returns the diff.
 
         Args:
             from_: the path to rename, below `app`
@@ -544,19 +559,23 @@ class BuiltInJobs(Generic[R]):
         self, *,
         revision: int | str,
         path: str | None = ...,
+        secrets: bool | None = ...,
     ) -> R:
         """
         Create a new revision with the content of an old one. Restores the configuration, or only
-        `path`, to its state at `revision`. The revisions in between stay in the history. Passwords,
-        keys, tokens, secrets and login rights that were removed are never restored, so a restored
-        user cannot log in until you run `user_modify` and `user_passwd`. Nodes, devices and the
-        cluster's identity are not changed. A section is restored only if the caller may use that
-        section's jobs. The warnings list what was left out. Use `dry_run` to see the diff first.
-        Returns the diff.
+        `path`, to its state at `revision`. The revisions in between stay in the history. Below
+        `app` it restores every value and secret, or changes nothing. Marks of secrets stay.
+        Passwords, keys, tokens and login rights of users that were removed are never restored, so a
+        restored user cannot log in until you run `user_modify` and `user_passwd`. Nodes, devices
+        and the cluster's identity are not changed. A section is restored only if the caller may use
+        that section's jobs. The warnings list what was left out. Use `dry_run` to see the diff
+        first. Returns the diff.
 
         Args:
             revision: the revision to restore, as listed by config_log
             path: restore only this path, such as app/web, users/alice or settings
+            secrets: whether the old secrets below `app` return too; they are kept for 30 days
+                (default: true)
         """
     def config_schema_set(
         self, *,
@@ -570,9 +589,9 @@ class BuiltInJobs(Generic[R]):
         the schema. The job is refused if the current value violates it. `"secret": true` (or
         `"writeOnly": true`) marks a value as secret: it is validated and encrypted when it is set,
         and is shown as a salted hash. These marks are read at the top level of the schema and below
-        `properties` and `additionalProperties`. A path that holds a plaintext value cannot be
-        marked, because the history contains that value. Delete the value with `config_delete`, mark
-        the path, and then set a new secret. Returns the diff.
+        `properties` and `additionalProperties`. A mark outlasts its schema, and only `"secret":
+        false` removes it. To mark a path that has a value in clear, give `config_set` a new value
+        with `secrets`. Returns the diff.
 
         Args:
             path: the path that the schema applies to, below `app`, such as app/web
@@ -585,19 +604,30 @@ class BuiltInJobs(Generic[R]):
         path: str,
         value: Any,
         expect_revision: int | str | None = ...,
+        secrets: Sequence[Any] | None = ...,
+        plain: Sequence[Any] | None = ...,
+        forget_old: bool | None = ...,
     ) -> R:
         """
         Set a value in the `app` section of the configuration. Replaces the value at `path` and
         creates any missing parent maps. With `expect_revision`, the job ends in `conflict` unless
         the last change at or below the path was in that revision (0 means that the path must not
-        exist). Values that a schema marks as secret are encrypted. A secret is left unchanged if
-        you pass the salted hash that `config_get` shows. Returns the diff.
+        exist). A value is encrypted if its path is in `secrets`, is marked as secret, or has a
+        secret. A new value that looks like a secret is refused unless it is encrypted or `plain`. A
+        secret is left unchanged if you pass the salted hash that `config_get` shows. Returns the
+        diff.
 
         Args:
             path: the path to set, below `app`, such as app/web/port
             value: any value: 80, true, a string, a list or a map
             expect_revision: the expected revision of the last change at or below the path, or 0 if
                 the path must not exist
+            secrets: the paths among these values that are secrets; they are encrypted, now and from
+                now on
+            plain: the paths among these values that only look like secrets; they are stored in
+                clear, now and from now on
+            forget_old: keep none of the old secrets of this path, so that no undo brings a leaked
+                one back
         """
     def config_undo(
         self, *,
@@ -609,14 +639,14 @@ class BuiltInJobs(Generic[R]):
         Undo one revision and keep later changes. Restores each path that the revision changed to
         its previous value. If one of those paths has changed again since, the job ends in
         `conflict` and changes nothing. It restores templates, and what `config_rollback` restores.
-        The warnings list all other items. Nodes and the cluster's identity are not changed. Use
-        `dry_run` to see the diff first. Returns the diff.
+        The warnings list all other items, and it fails if it can restore nothing. Nodes and the
+        cluster's identity are not changed. Use `dry_run` to see the diff first. Returns the diff.
 
         Args:
             revision: the revision to undo, as listed by config_log
             strict: fail and change nothing if an item cannot be restored (default: false)
-            secrets: also bring back the secrets below `app` that it replaced or deleted; they are
-                kept for a day (default: false)
+            secrets: whether the old secrets below `app` return too; they are kept for 30 days
+                (default: true)
         """
     def config_wait(
         self, *,
@@ -662,7 +692,7 @@ class BuiltInJobs(Generic[R]):
             name: the name that devices and profiles use
             user: the user on the BMC or device
             secret: a password, or a private key for ssh
-            ipmi: allow use with IPMI, where passwords can be guessed (default: false)
+            ipmi: allow use with IPMI, where passwords can be guessed (default: as before, or false)
         """
     def db_add_reserve_nodes(
         self, *,
@@ -2745,9 +2775,10 @@ class BuiltInJobs(Generic[R]):
     ) -> R:
         """
         Run a job by a cron pattern, or change such a schedule. Each run is a job of yours, so you
-        can schedule only what you may run. A schedule of the same name is replaced. Secret
-        parameters are encrypted. Returns `{next, times}`: the first due time in UTC, and the first
-        three.
+        can schedule only what you may run. A schedule that exists keeps each field that you do not
+        give, and null resets one. Its `params` stay only with the same job. Secret parameters are
+        encrypted, and `{secret: withheld}` keeps one of your own schedule. Returns `{next, times}`:
+        the first due time in UTC, and the first three.
 
         Args:
             name: the schedule's name
@@ -2759,7 +2790,7 @@ class BuiltInJobs(Generic[R]):
             start_within_s: a run that cannot begin within this many seconds times out (default:
                 3600)
             deadline_s: the deadline of each run, in seconds (default: that of the job)
-            paused: add it as a paused schedule (default: false)
+            paused: whether the schedule is paused (default: false)
         """
     @overload
     def schedule_list(
