@@ -508,15 +508,14 @@ def test_a_refused_token_is_read_from_its_file_again(
 
 
 @pytest.mark.parametrize("name", ["TIEBEAM_TOKEN_FILE", "TIEBEAM_USER", "TIEBEAM_PASSWORD_FILE"])
-def test_a_socket_warns_of_the_login_that_it_ignores(
+def test_a_login_without_a_url_does_not_fall_back_to_the_socket(
     home: Path, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
     (home / "socket").touch()
-    Client().close()  # pytest would turn a warning into an error
+    Client().close()
     monkeypatch.setenv(name, "deploy")
-    with pytest.warns(UserWarning, match=f"a socket ignores {name},") as warned:
-        Client().close()
-    assert [warning.filename for warning in warned] == [__file__]
+    with pytest.raises(ValueError, match=f"{name} needs TIEBEAM_URL"):
+        Client()
 
 
 # One client, many users
