@@ -61,6 +61,10 @@ FILES = {
     "blanks": (b" a b \n", " a b "),
     "bom": ("é1\r\n".encode("utf-8-sig"), "é1"),
     "utf_16": ("é1\r\n".encode("utf-16"), "é1"),
+    "cr": (b"0123\r", "0123"),
+    "blank_lines": (b"0123\n \n\n", "0123"),
+    "two_bom_lines": ("é\n1\n".encode("utf-8-sig"), "é\n1\n"),
+    "two_utf_16_lines": ("é\n1\n".encode("utf-16"), "é\n1\n"),
     "two_lines": (b"one\ntwo\n", "one\ntwo\n"),
     "two_crlf_lines": (b"one\r\ntwo\r\n", "one\r\ntwo\r\n"),
 }
@@ -157,6 +161,11 @@ def test_only_a_file_of_one_line_loses_its_line_end(cluster, shell, path, tmp_pa
     shell(f"config set {path}/clear '{{< {file}}}'")
     shell(f"config set {path}/sealed '{{< {file}}}' --secret")
     assert revealed(cluster, path) == {"clear": value, "sealed": value}
+
+
+def test_a_file_that_is_no_text_is_refused(shell, path, tmp_path):
+    (file := tmp_path / "latin").write_bytes("Grüße\n".encode("latin-1"))
+    assert "save the file as UTF-8" in shell(f"config set {path} '{{< {file}}}' --secret", 2)
 
 
 def random_words(count):

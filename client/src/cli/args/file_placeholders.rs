@@ -40,18 +40,19 @@ impl ArgumentFileReader for CachingArgumentFileReader {
     }
 }
 
-/// Reads a text file of one line without its line end, which an editor or `echo` has added.
+/// Reads a text file as a value. A single line loses its line ends, which an editor or `echo` has
+/// added.
 #[derive(Debug, Default)]
 pub struct WithoutLineEnd(CachingArgumentFileReader);
 
 impl ArgumentFileReader for WithoutLineEnd {
     fn read(&mut self, name: &str) -> Result<Vec<u8>, CliError> {
-        let content = self.0.read(name)?;
-        let text = tiebeam_proto::text::decode(&content).unwrap_or_default();
-        Ok(match Vec::from_iter(text.lines().take(2))[..] {
-            [line] => line.into(),
-            _ => content,
-        })
+        let text = tiebeam_proto::text::decode(&self.0.read(name)?).map_err(|error| {
+            let hint = "a value is text: encode a binary file with base64, or put it into a bucket";
+            CliError::usage_with_hint(format!("{name}: {error}"), hint)
+        })?;
+        let (line, rest) = text.split_once(['\r', '\n']).unwrap_or((&text, ""));
+        Ok(if rest.trim().is_empty() { line } else { &text }.into())
     }
 }
 
