@@ -168,6 +168,14 @@ def test_a_file_that_is_no_text_is_refused(shell, path, tmp_path):
     assert "save the file as UTF-8" in shell(f"config set {path} '{{< {file}}}' --secret", 2)
 
 
+def test_a_float_in_a_secret_stays_a_float(cluster, path):
+    engines = [{"timeout": 4.0, "retries": 4}]
+    cluster.client.config_set(path, engines, secret=True)
+    assert json.dumps(revealed(cluster, path)) == '[{"retries": 4, "timeout": 4.0}]'
+    again = cluster.client.config_set(path, [{"timeout": 4, "retries": 4}])
+    assert not cluster.client.info(again.job_id).get("change")
+
+
 def random_words(count):
     """Quoted words, lists, maps and files are YAML on purpose, and null sets no variable."""
     words = {}

@@ -35,8 +35,11 @@ impl Secrets for DaemonJobEnvironment {
     fn seal(&self, path: &ConfigPath, value: &Value) -> Result<SealedSecret, JobError> {
         let plain = zeroize::Zeroizing::new(canonical::to_vec(value));
         let keys = &self.engine.keys.cluster;
-        let text =
-            keys.seal(&plain).map_err(|error| log_internal_error("seal a secret", &error))?;
+        // The canonical form would turn `1.0` into `1`.
+        let typed = zeroize::Zeroizing::new(value.to_string());
+        let text = keys
+            .seal(typed.as_bytes())
+            .map_err(|error| log_internal_error("seal a secret", &error))?;
         let digest = keys
             .secret_commitment(&self.facts.nonce, path.as_str(), &plain)
             .map_err(|error| log_internal_error("commit to a secret", &error))?;
@@ -64,9 +67,10 @@ impl Secrets for DaemonJobEnvironment {
     }
 
     fn is_ciphertext_of(&self, sealed: &str, value: &Value) -> bool {
-        let keys = &self.engine.keys.cluster;
-        let plain = zeroize::Zeroizing::new(canonical::to_vec(value));
-        keys.open(sealed).is_ok_and(|old| *old.expose() == *plain)
+        let plain = |value: &Value| zeroize::Zeroizing::new(canonical::to_vec(value));
+        let old = self.engine.keys.cluster.open(sealed).ok();
+        let old = old.and_then(|old| serde_json::from_slice(old.expose()).ok());
+        old.is_some_and(|old| plain(&old) == plain(value))
     }
 
     fn check_certificate(&self, offer: &CertificateCheck) -> Result<ValidChain, JobError> {
