@@ -13,6 +13,8 @@ mod serde_deserializer;
 mod spelling;
 mod syntax_hints;
 
+pub use syntax_hints::guess_stray_text;
+
 pub use plain::plain;
 
 use crate::text::DecodeError;

@@ -16,15 +16,24 @@ pub(super) fn is_json(text: &str) -> bool {
 }
 
 pub(super) fn parse_json_node(text: &str) -> Result<Node, YamlError> {
-    let value: &RawValue = serde_json::from_str(text).map_err(|error| syntax_error(&error))?;
+    let value: &RawValue =
+        serde_json::from_str(text).map_err(|error| syntax_error(text, &error))?;
     JsonNodeReader { text, offset: 0, place: Place { line: 1, column: 1 } }.read_node(value, 0)
 }
 
 /// Converts an error from parsing the entire input, whose line and column are already correct.
-fn syntax_error(error: &Error) -> YamlError {
-    let text = error.to_string();
-    let reason = text.split(" at line ").next().unwrap_or_default().to_owned();
-    YamlError { line: error.line(), column: error.column(), reason }
+fn syntax_error(text: &str, error: &Error) -> YamlError {
+    let (line, column, message) = (error.line(), error.column(), error.to_string());
+    let start: usize = text.split_inclusive('\n').take(line.saturating_sub(1)).map(str::len).sum();
+    let (before, rest) =
+        text.split_at_checked(start + column.saturating_sub(1)).unwrap_or_default();
+    let is_trailing_comma = before.trim_end().ends_with(',') && rest.starts_with(['}', ']']);
+    let reason = match super::guess_stray_text(text, line) {
+        Some(hint) => hint,
+        None if is_trailing_comma => "JSON takes no comma before this bracket",
+        None => message.split(" at line ").next().unwrap_or_default(),
+    };
+    YamlError { line, column, reason: reason.to_owned() }
 }
 
 struct JsonNodeReader<'a> {

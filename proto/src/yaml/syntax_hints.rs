@@ -12,6 +12,11 @@ pub(super) fn guess_syntax_error_cause(text: &str, line: usize) -> Option<&'stat
     lines.filter_map(yaml_syntax_hint).next()
 }
 
+/// The cause of a syntax error in this line that JSON and TOML share with YAML.
+pub fn guess_stray_text(text: &str, line: usize) -> Option<&'static str> {
+    stray_text_hint(text.lines().nth(line.checked_sub(1)?)?)
+}
+
 /// Whether `//` or `/*` follows a comma, a bracket or a quoted string, as in JSON with comments.
 fn has_json_style_comment(line: &str) -> bool {
     let mut is_quoted = false;
@@ -24,15 +29,24 @@ fn has_json_style_comment(line: &str) -> bool {
     })
 }
 
-fn yaml_syntax_hint(line: &str) -> Option<&'static str> {
+fn stray_text_hint(line: &str) -> Option<&'static str> {
     let words = line.trim_start();
-    let indentation = &line[..line.len() - words.len()];
     if words.starts_with("```") {
         Some("the fence of a code block (```) is no part of the file: take both of its lines out")
     } else if words.starts_with("//") || words.starts_with("/*") || has_json_style_comment(words) {
         Some(NO_COMMENT)
     } else if line.contains('\u{a0}') {
         Some("a no-break space stands here, as in text from a web page: type a plain space")
+    } else {
+        None
+    }
+}
+
+fn yaml_syntax_hint(line: &str) -> Option<&'static str> {
+    let words = line.trim_start();
+    let indentation = &line[..line.len() - words.len()];
+    if let Some(hint) = stray_text_hint(line) {
+        Some(hint)
     } else if indentation.contains('\t') {
         Some("a tab indents this line: YAML takes only spaces there")
     } else if words.split_once(": ").is_some_and(|(_, value)| value.starts_with('@')) {

@@ -51,7 +51,9 @@ impl Converter<'_> {
 pub(super) fn read(text: &str) -> Result<Settings, String> {
     let table = DeTable::parse(text).map_err(|error| {
         let before = text.bytes().take(error.span().map_or(0, |span| span.start));
-        format!("line {}: {}", 1 + before.filter(|byte| *byte == b'\n').count(), error.message())
+        let line = 1 + before.filter(|byte| *byte == b'\n').count();
+        let hint = tiebeam_proto::yaml::guess_stray_text(text, line);
+        format!("line {line}: {}", hint.unwrap_or(error.message()))
     })?;
     let mut converter = Converter { text, path: Vec::new(), refused: Vec::new() };
     let values = converter.table(table.get_ref());

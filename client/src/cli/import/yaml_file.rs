@@ -52,3 +52,21 @@ pub(super) fn read(text: &str, chosen: Option<NonZeroUsize>) -> Result<Settings,
     let document = yaml::read_document(text, number).map_err(|error| error.to_string())?;
     settings(text, &document.ok_or(EMPTY)?)
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::cli::import::{Format, read};
+
+    #[test]
+    fn json_and_toml_name_the_cause_as_yaml_does() {
+        for (format, text, cause) in [
+            (Format::Json, "{\n \"a\": 1,\n}", "no comma"),
+            (Format::Json, "{\n// port\n\"a\": 1}", "no comment"),
+            (Format::Json, "```json\n{}\n```", "fence"),
+            (Format::Toml, "a\u{a0}= 1", "no-break space"),
+            (Format::Toml, "```toml\na = 1\n```", "fence"),
+        ] {
+            assert!(read(format, text.as_bytes()).is_err_and(|why| why.contains(cause)), "{text}");
+        }
+    }
+}
