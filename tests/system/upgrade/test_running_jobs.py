@@ -1,33 +1,13 @@
 """An upgrade from a release while jobs run that began at different revisions."""
 
-import time
-
 import pytest
 
 from lab.cluster import Cluster, program, wait_for
-from lab.neighbour import printed_by
 from lab.releases import daemon_of, last_release_and
 from limits.grown import SETTINGS, add_services, assert_running, start_jobs, take_snapshot
+from upgrade.steps import assert_equal_digests
 
 pytestmark = [pytest.mark.long, pytest.mark.released]
-
-
-def assert_equal_digests(cluster):
-    """Each node replays its own snapshot and log with its own program."""
-
-    def digest(node, *flags):
-        return printed_by(node.program, "check", "--data", node.data, "--digest", *flags)
-
-    last = cluster.client.config_set("app/last", time.time_ns() // 1000)
-    cluster.output("config_wait", revision=last.revision)
-    for node in cluster.nodes:
-        node.kill9()
-    index = min(int(digest(node).split()[1]) for node in cluster.nodes)
-    assert len({digest(node, "--at", str(index)) for node in cluster.nodes}) == 1
-    for node in cluster.nodes:
-        node.start(wait=False)
-    for node in cluster.nodes:
-        node.wait_ready()
 
 
 @pytest.mark.parametrize("release", last_release_and("TIEBEAM_F9A292D6"))
@@ -52,6 +32,8 @@ def test_an_old_snapshot_opens_and_both_versions_agree(release, tmp_path):
         jobs = start_jobs(cluster, 9)
         old_size = take_snapshot(cluster, first).stat().st_size
         upgrade(first)
+        # Below the last release's level, only an old master takes changes.
+        cluster.output("master_change", nids=[others[0].id])
         assert_running(cluster, jobs)
         assert_equal_digests(cluster)
 
