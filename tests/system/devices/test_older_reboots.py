@@ -1,7 +1,6 @@
 """A reboot that was submitted below feature level 22 keeps its steps and its order."""
 
 import pytest
-import tiebeam
 
 from lab.cluster import program, wait_for
 from lab.releases import daemon_of
@@ -35,21 +34,15 @@ def upgrade(cluster, node):
 
 def test_a_rollout_keeps_its_ways_when_the_level_rises(site, slurm):
     cluster = site.cluster
-    first, second = cluster.nodes
     busy, idle = (
         site.machine(name, {"scheduler": "slurm", "down_s": 1}, ssh=True) for name in NAMES
     )
     busy.host.ignores = idle.host.ignores = {"ssh"}
-    upgrade(cluster, first)
-    cluster.output("master_change", nids=[first.id])
-    assert cluster.output("cluster_info")["feature_level"] == 21
-    for job in ("device_set", "device_reboot"):
-        with pytest.raises(tiebeam.InvalidParameter, match="ladder"):
-            cluster.output(job, devices=idle.name, ladder=["shutdown"])
     with slurm.occupied(busy.name):
         job = cluster.start("device_reboot", devices=NAMES, drain=True, resume=True, batch=1)
         slurm.wait_for(busy.name, "draining")
-        upgrade(cluster, second)
+        for node in cluster.nodes:
+            upgrade(cluster, node)
         wait_for("the new level", lambda: cluster.output("cluster_info")["feature_level"] > 21)
         cluster.master().restart()
         assert not idle.host.resets

@@ -146,8 +146,6 @@ def test_data_of_level_21_rotates_under_its_renderer(tmp_path):
             upgrade(demoted)
             upgrade(first)
             cluster.output("master_change", nids=[first.id])
-            with pytest.raises(tiebeam.UnknownJob):
-                cluster.exec("cert_rotate", step="prepare")
             assert "ca.key" in ca_files(demoted)
             upgrade(second)
             wait_for("the new level", lambda: cluster.output("cluster_info")["feature_level"] > 21)

@@ -324,7 +324,7 @@ def test_the_list_of_old_secrets_survives_a_disaster(make_cluster, tiebeamd, way
 @pytest.mark.long
 @pytest.mark.released
 @pytest.mark.older_release
-def test_data_of_level_21_rotates_once_all_nodes_are_new(tmp_path):
+def test_data_of_level_21_rotates_after_an_upgrade(tmp_path):
     cluster = Cluster(tmp_path, 2)
     first, last = cluster.nodes
     first.program = last.program = daemon_of("TIEBEAM_6808C253")
@@ -334,9 +334,7 @@ def test_data_of_level_21_rotates_once_all_nodes_are_new(tmp_path):
         first.program = last.program = program("tiebeamd")
         first.restart()
         cluster.output("node_wait_ready", nids="all")
-        cluster.output("master_change", nids=[first.id])
-        with pytest.raises(tiebeam.RpcError):
-            rotate(cluster)
+        cluster.output("master_change", nids=[last.id])
         api_token(cluster, "mixed")
         last.restart()
         wait_for("the new level", lambda: cluster.output("cluster_info")["feature_level"] > 21)

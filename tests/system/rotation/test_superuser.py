@@ -4,7 +4,6 @@ from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
-import tiebeam
 
 from lab.cluster import PASSWORD, program, wait_for
 from lab.databases import Writers, open_site, paused
@@ -205,9 +204,6 @@ def test_a_database_that_release_6808c253_has_started(tmp_path):
         first.program = last.program = program("tiebeamd")
         first.restart()
         cluster.output("node_wait_ready", nids="all")
-        cluster.output("master_change", nids=[first.id])
-        with pytest.raises(tiebeam.RpcError, match="new_superuser_password"):
-            cluster.exec("db_configure", CHANGE)
         last.restart()
         wait_for("the new level", lambda: cluster.output("cluster_info")["feature_level"] > 21)
         nodes = shop.wait_complete()

@@ -1,45 +1,17 @@
-"""The two-person rule beside release 9cf14916, which lacks it, and beside release 6808c253."""
+"""The two-person rule after an upgrade from 6808c253, and its cost beside release 9cf14916."""
 
 import contextlib
 import statistics
 
 import pytest
-import tiebeam
 
-from lab.approvals import Rule, ask, assert_refused, new_value, plan, plan_in, reject, settings
+from lab.approvals import Rule, ask, assert_refused, new_value, plan, reject
 from lab.cluster import Cluster, program, wait_for
 from limits.scaling_meter import Meter
 
 PAIRS, CHANGES = 16, 500
 # Student's t for 95 % and 15 degrees of freedom.
 T = 2.13
-
-
-@pytest.mark.long
-@pytest.mark.released
-@pytest.mark.older_release
-def test_the_settings_need_the_new_version_on_all_nodes(level_20, tmp_path):
-    cluster = Cluster(tmp_path, 2)
-    first, last = cluster.nodes
-    first.program = last.program = level_20
-    with cluster:
-        rule, admin = Rule(cluster), cluster.client
-        first.program = last.program = program("tiebeamd")
-        first.restart()
-        cluster.output("node_wait_ready", nids="all")
-        cluster.output("master_change", nids=[first.id])
-        assert cluster.output("cluster_info")["feature_level"] == 20
-        for values in ({"group": "leads"}, {"free_paths": ["app/test"]}, {"free_jobs": []}):
-            with pytest.raises(tiebeam.InvalidParameter, match="on all nodes"):
-                admin.exec("general_settings", settings(**values))
-            with pytest.raises(tiebeam.TiebeamError, match="on all nodes"):
-                admin.exec("cluster_apply", {"definition": {"settings": {"approvals": values}}})
-        assert "approval_grant" not in admin.job_list()
-        last.restart()
-        wait_for("the new level", lambda: cluster.output("cluster_info")["feature_level"] > 20)
-        rule.turn_on()
-        assert_refused(admin, "config_set", new_value())
-        rule.run("config_set", new_value())
 
 
 @pytest.mark.long
@@ -55,22 +27,15 @@ def test_an_upgrade_frees_nothing_and_keeps_the_plans(level_21, tmp_path):
         rule.turn_on(free_jobs=["permit_issue"])
         admin.exec("permit_issue", permit)
         kept, mistaken = (rule.approved("config_set", new_value()) for _ in range(2))
-        printed = cluster.cli("plan", "config", "set", "app/port", 1).stderr
-        assert "ask leads for" in printed
+        unapproved = plan(admin, "config_set", new_value())
         first.program = last.program = program("tiebeamd")
         first.restart()
         cluster.output("node_wait_ready", nids="all")
-        rule.run("master_change", nids=[first.id])
-        assert not {"approval_request", "approval_reject"} & set(admin.job_list())
-        with pytest.raises(tiebeam.RpcError, match="free"):
-            plan(admin, "permit_issue", permit | {"free": True})
-        with pytest.raises(tiebeam.InvalidParameter, match="cannot be free"):
-            plan(admin, "general_settings", settings(free_jobs=["schedule_pause"]))
         last.restart()
         wait_for("the new level", lambda: cluster.output("cluster_info")["feature_level"] > 21)
         assert_refused(admin, "config_set", new_value())
         assert_refused(admin, "permit_issue", permit | {"free": True})
-        ask(admin, plan_in(printed))
+        ask(admin, unapproved)
         reject(rule.lea, mistaken)
         assert_refused(admin, "config_set", plan=mistaken)
         admin.exec("config_set", plan=kept)

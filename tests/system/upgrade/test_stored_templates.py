@@ -2,9 +2,10 @@
 
 import pytest
 
-from lab.cluster import Cluster, program, wait_for
+from lab.cluster import Cluster, wait_for
 from lab.nginx import allow_templates, results
 from lab.templates import Template, shell
+from upgrade.steps import upgrade
 
 pytestmark = [pytest.mark.long, pytest.mark.released, pytest.mark.older_release]
 TEXT = "proxy={{ none }}\n{{ 'a\n' | indent(2) -}}\n{% if true %}{{ app.kept }}{% endif %}\n"
@@ -27,13 +28,14 @@ def test_a_stored_template_keeps_its_bytes(level_20, make_cluster, tmp_path_fact
             assert site.texts("reloads") == ["x"] * 3
 
         exports = [cluster.cli("cluster", "export").stdout]
-        for node in cluster.nodes:
-            node.program = program("tiebeamd")
-            node.restart()
-            cluster.output("node_wait_ready", nids="all")
-            cluster.output("master_change", nids=[node.id])
+        first, *others = cluster.nodes
+        for node in others:
+            upgrade(cluster, node)
+            cluster.output("master_change", nids=[first.id])
             assert_untouched()
+        upgrade(cluster, first)
         wait_for("the new level", lambda: cluster.output("cluster_info")["feature_level"] == level)
+        cluster.output("node_wait_ready", nids="all")
         assert_untouched()
 
         exports.append(cluster.cli("cluster", "export").stdout)
