@@ -29,9 +29,8 @@ def wait_asleep(cluster, count):
     master = cluster.master()
 
     def waiting():
-        # Released daemons count watchers among the other calls.
         now = metrics(cluster, master)
-        return now["waiting_calls"] + now.get("watchers", 0)
+        return now["waiting_calls"] + now["watchers"]
 
     wait_for(f"{count} calls wait", lambda: waiting() == count)
 

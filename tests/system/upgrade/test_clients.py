@@ -1,4 +1,4 @@
-"""The clients of a release with this daemon, and these clients with that daemon."""
+"""The clients of a release with this daemon, and these clients with a release's daemon."""
 
 import contextlib
 import json
@@ -7,10 +7,11 @@ import sys
 import time
 
 import pytest
+import tiebeam
 
-from lab.cluster import PATIENCE, wait_for
+from lab.cluster import PATIENCE, Cluster, wait_for
 from lab.neighbour import printed_by
-from lab.releases import last_release_and
+from lab.releases import daemon_of, last_release_and
 from lab.watchers import wait_asleep
 from network.clients import Gate, beside, outcomes
 from network.nodes import COMMANDS
@@ -26,8 +27,15 @@ print(json.dumps({}))
 
 
 @pytest.mark.parametrize("route", ["redirect", "socket"])
-@pytest.mark.parametrize(("clients", "daemon"), [("old", "new"), ("new", "old")])
-@pytest.mark.parametrize("release", last_release_and("TIEBEAM_F9A292D6", "TIEBEAM_6808C253"))
+@pytest.mark.parametrize(
+    ("release", "clients", "daemon"),
+    [
+        ("TIEBEAM_OLDER", "new", "old"),
+        ("TIEBEAM_OLDER", "old", "new"),
+        pytest.param("TIEBEAM_F9A292D6", "old", "new", marks=pytest.mark.older_release),
+        pytest.param("TIEBEAM_6808C253", "old", "new", marks=pytest.mark.older_release),
+    ],
+)
 def test_jobs_watches_and_events(release, tmp_path_factory, tmp_path, clients, daemon, route):
     builds = old_and_new(release, tmp_path)
     cluster = builds[daemon].cluster(tmp_path_factory.mktemp("c"), 3, COMMANDS)
@@ -81,7 +89,6 @@ def test_jobs_watches_and_events(release, tmp_path_factory, tmp_path, clients, d
         assert outcomes(calls, PATIENCE) == {name: expected[name.split()[1]] for name in calls}
         assert [gate.runs() for gate in gates] == [1, 1, 1]
 
-        # A follower of 6808c253 does not repeat `events` for a lost master, so the client must.
         since = cluster.client.call("events", [{"jobs": "all"}, 0])[-1]["cursor"]
         event = f"next(client.events(jobs='all', kinds=['config'], since={since!r})).revision"
         streams = {
@@ -92,3 +99,22 @@ def test_jobs_watches_and_events(release, tmp_path_factory, tmp_path, clients, d
         master.kill9()
         revision = cluster.client.config_set("app/a", "black").revision
         assert outcomes(streams) == dict.fromkeys(streams, revision)
+
+
+@pytest.mark.parametrize(
+    "release",
+    last_release_and("TIEBEAM_F9A292D6", "TIEBEAM_6808C253", "TIEBEAM_9CF14916", "TIEBEAM_DD872D7"),
+)
+def test_plain_job_calls_reach_any_release(release, tmp_path):
+    """An upgrade needs them."""
+    cluster = Cluster(tmp_path)
+    cluster.nodes[0].program = daemon_of(release)
+    with cluster:
+        cluster.output("config_set", path="app/a", value="green")
+        assert "green" in cluster.cli("exec", "config_get", "path:", "app/a").stdout
+        cluster.cli("node", "wait", "ready", "--nids", "[11]")
+        restart = cluster.cli("node", "restart", "--nodes", "all", check=False)
+        assert "not run by systemd" in restart.stderr
+        with pytest.raises(tiebeam.UnknownMethod) as refusal:
+            cluster.client.call("method_of_a_later_release", [])
+        assert "upgrade" in refusal.value.hint

@@ -1,4 +1,4 @@
-"""The clients' `config_watch` with release dd872d7, whose daemon knows no digests."""
+"""The clients' `config_watch` with the last release's daemon."""
 
 from concurrent.futures import ThreadPoolExecutor
 
@@ -7,14 +7,14 @@ import pytest
 from lab.cluster import PATIENCE, Cluster, program
 from lab.watchers import wait_asleep
 
-pytestmark = [pytest.mark.long, pytest.mark.released, pytest.mark.older_release]
+pytestmark = [pytest.mark.long, pytest.mark.released]
 PATH = "app/web/port"
 
 
-def test_both_clients_wait_on_a_released_daemon_and_through_its_upgrade(dd872d7, tmp_path_factory):
+def test_both_clients_wait_on_a_released_daemon_and_through_its_upgrade(older, tmp_path_factory):
     cluster = Cluster(tmp_path_factory.mktemp("c"))
     [node] = cluster.nodes
-    node.program = dd872d7
+    node.program = older
     with cluster, ThreadPoolExecutor() as pool:
         client = cluster.connect()
         assert client.config_watch(PATH, None, timeout=0) is None
