@@ -29,7 +29,14 @@ pytestmark = [pytest.mark.long, pytest.mark.released, pytest.mark.timeout(3600)]
 # the changelog's newest section. A failure prints the entry to add. A release empties this map.
 #
 #     "tutorial": {"tiebeam config undo 11.35 --yes": "Scripts that undo a change must …"},
-BREAKS = {}
+LIKELY_SECRETS = "a new value that looks like a secret is refused. Give `--secret` or `--plain`"
+BREAKS = {
+    "access-permit": {"the whole test": LIKELY_SECRETS},
+    "machines-troubleshooting": {"the whole test": LIKELY_SECRETS},
+    "move-a-service": {
+        "tiebeam config import export.json --format etcd --path app --dry-run": LIKELY_SECRETS
+    },
+}
 
 # Each command of these pages is an example.
 DEMO_PAGES = ["acts", "adding-a-job", "change-control", "command-line", "configuration"]
