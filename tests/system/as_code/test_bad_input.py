@@ -269,10 +269,11 @@ programs:
         assert spelt in said
 
 
-def test_a_value_means_what_it_means_to_pyyaml_and_config_import(pipeline):
-    said = pipeline.diff("values:\n  app/v: [0644, 010, no, 1.10, 1e3]", status=DIFFERS)
-    assert '+ app/v: [420,8,false,1.1,"1e3"]' in said
-    assert "warning: prod/a.yaml: line 2: 1e3 is read as a string" in said
+def test_a_value_means_what_it_means_to_pyyaml_or_is_refused(pipeline):
+    said = pipeline.diff("values:\n  app/v: [644, no, 1.0, 1e3]", status=DIFFERS)
+    assert '+ app/v: [644,false,1.0,"1e3"]' in said and "warning" not in said
+    said = pipeline.diff("values:\n  app/v: [0644]\n  app/w: 1.10", status=2)
+    assert re.search(r"prod/a\.yaml.*line 2 \(app/v\), line 3 \(app/w\)", said), said
 
 
 def test_a_secret_keeps_its_spelling(pipeline):

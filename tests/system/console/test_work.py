@@ -135,16 +135,15 @@ def test_a_form_offers_the_words_of_an_enum(page):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("typed", "warns"), [("1234e567", False), ("81234e5", True)])
-def test_a_form_reads_a_commit_id_as_the_command_line_does(page, cluster, typed, warns):
-    warning = f"{typed} is read as a string"
+@pytest.mark.parametrize("typed", ["1234e567", "81234e5"])
+def test_a_form_reads_a_commit_id_as_the_command_line_does(page, cluster, typed):
     printed = cluster.cli("exec", "config_set", "path:", "app/by-shell", "value:", typed)
-    assert (warning in printed.stderr) == warns
+    assert "warning" not in printed.stderr
     visit(page, "start/config_set?path=app/by-form")
     fill(page, value=typed)
     button(page, "Preview").click()
     expect(page.locator("ins")).to_have_text(f'"{typed}"')
-    expect(page.locator("#job-form .notice")).to_contain_text([warning] if warns else [])
+    expect(page.locator("#job-form .notice")).to_have_count(0)
     button(page, "Start").click()
     shown_job(page, "ok")
     assert [cluster.client.config_get(f"app/by-{way}") for way in ("form", "shell")] == [typed] * 2

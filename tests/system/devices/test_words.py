@@ -20,7 +20,6 @@ AS_TYPED = {
     "gpu": "yes",
 }
 NUMBER_WARNING = "where a string belongs"
-SPELLINGS = {"1e5": "1.0e+5", "1e-3": "1.0e-3"}
 
 
 @pytest.fixture(scope="module")
@@ -140,24 +139,17 @@ def store(cluster, command, path, word):
     return cluster.cli(*arguments, stdin=f"{key}: {word}\n").stderr
 
 
-COMMANDS = pytest.mark.parametrize("command", ["config set", "config import", "exec config_set"])
-
-
-@COMMANDS
-@pytest.mark.parametrize("word", SPELLINGS)
-def test_an_unquoted_exponent_stays_a_string_with_a_warning(cluster, command, word):
+@pytest.mark.parametrize("command", ["config set", "config import", "exec config_set"])
+@pytest.mark.parametrize("word", ["1e5", "1e-3", '"1e5"', "'1e5'"])
+def test_an_exponent_without_a_point_stays_a_string(cluster, command, word):
     path = f"app/words/{new_name()}"
-    warning = store(cluster, command, path, word)
-    assert cluster.client.config_get(path) == word
-    assert SPELLINGS[word] in warning
-    assert f'"{word}"' in warning
+    assert "warning" not in store(cluster, command, path, word)
+    assert cluster.client.config_get(path) == word.strip("'\"")
 
 
-@COMMANDS
-@pytest.mark.parametrize(("word", "stored"), [('"1e5"', "1e5"), ("'1e5'", "1e5"), ("1.0e+5", 1e5)])
-def test_the_spellings_that_the_warning_suggests_get_none(cluster, command, word, stored):
+def test_an_exponent_with_a_point_is_a_number_only_in_a_file(cluster):
     path = f"app/words/{new_name()}"
-    printed = store(cluster, command, path, word)
-    assert cluster.client.config_get(path) == stored
-    assert "1.0e+5" not in printed
-    assert "warning" not in printed
+    typed = cluster.cli("config", "set", path, "1.0e+5", check=False)
+    assert typed.returncode == 2 and "write 100000.0 " in typed.stderr
+    assert "warning" not in store(cluster, "config import", path, "1.0e+5")
+    assert cluster.client.config_get(path) == 1e5

@@ -176,20 +176,6 @@ def test_a_denial_names_its_job_and_the_permit(cluster, holder):
         assert f"(job config_{verb})" in said and hint in said
 
 
-def test_a_word_that_loses_a_zero_is_stored_with_a_warning(cluster, shell):
-    for word, number in {"1.10": 1.1, "0123456": 42798}.items():
-        assert f"'\"{word}\"'" in shell(f"config set app/typed/word {word}")
-        assert re.search("warning.*nothing to", shell(f"config set app/typed/word {word}"), re.S)
-        assert_stored(cluster, "app/typed/word", number)
-    for word in ("1.0", "'\"1.10\"'"):
-        assert "warning" not in shell(f"config set app/typed/word {word}")
-    Path("zip.yaml").write_text("city: x\nzip: 01234\n")
-    assert "warning: line 2" in shell("config import zip.yaml --path app/typed --yes")
-    make_vault(cluster, "app/pin")
-    said = re.sub(r"sha256:\w+", "", shell("config set app/pin/pw 012345"))
-    assert "leading zero" in said and "12345" not in said and "5349" not in said
-
-
 @pytest.mark.parametrize(
     ("old", "new", "sides"),
     [
