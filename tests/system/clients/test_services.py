@@ -2,7 +2,6 @@
 
 import json
 import subprocess
-import warnings
 
 import pytest
 import tiebeam
@@ -49,22 +48,11 @@ def export(cluster, monkeypatch, tmp_path):
     return export
 
 
-@pytest.mark.parametrize("login", IN_VARIABLES)
-def test_python_warns_of_a_login_that_the_socket_ignores(cluster, export, login):
-    export(socket=cluster.nodes[0].socket, **LOGINS[login])
-    with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always")
-        with tiebeam.Client(timeout=PATIENCE) as client:
-            assert client.job_list()
-    texts = [str(it.message) for it in caught if issubclass(it.category, UserWarning)]
-    assert ["socket" in text for text in texts] == ([] if login == "none" else [True]), texts
-
-
 @pytest.mark.parametrize(
     ("way", "login"),
     [("flags", login) for login in LOGINS] + [("variables", login) for login in IN_VARIABLES],
 )
-def test_tiebeam_warns_of_a_login_that_the_socket_ignores(cluster, export, way, login):
+def test_tiebeam_refuses_a_login_that_the_socket_would_ignore(cluster, export, way, login):
     argv = [program("tiebeam"), "whoami"]
     export(socket=cluster.nodes[0].socket)
     if way == "flags":
@@ -72,8 +60,10 @@ def test_tiebeam_warns_of_a_login_that_the_socket_ignores(cluster, export, way, 
     else:
         export(**LOGINS[login])
     ended = subprocess.run(argv, input="", capture_output=True, text=True, timeout=PATIENCE)
-    assert ended.returncode == 0 and "warning" not in ended.stdout, ended
-    assert ("warning" in ended.stderr and "socket" in ended.stderr) == (login != "none"), ended
+    if login == "none":
+        assert ended.returncode == 0 and not ended.stderr, ended
+    else:
+        assert (ended.returncode, ended.stdout) == (2, "") and "--url" in ended.stderr, ended
 
 
 @pytest.mark.parametrize("connect", [tiebeam.Client, tiebeam.Client.from_environment])

@@ -140,15 +140,13 @@ def test_help_explains_a_command_below_another(shell):
     assert "sett" in shell("help config sett", status=2)
 
 
-def test_a_password_below_twelve_characters_gets_a_warning(cluster, shell):
+def test_a_short_password_is_refused_and_not_shown(cluster, shell):
     create = "exec user_create username=bob userid=3000 group=exausers password="
-    # These are 11 characters, but 22 bytes.
-    printed = shell(create + "ü" * 11)
-    change = shell("exec user_passwd username=bob password=twelve-chars")
+    # These are 7 characters, but 14 bytes.
+    printed = shell(create + "ü" * 7, status=1)
+    assert "8 characters" in printed and "ü" not in printed
+    assert "characters" not in shell(create + "ü" * 8)
     cluster.output("user_delete", username="bob")
-    assert "12 characters" in printed
-    assert "ü" not in printed
-    assert "characters" not in change
 
 
 def test_a_setting_refuses_short_passwords(make_cluster):

@@ -191,11 +191,3 @@ def test_python_completes_the_names_of_jobs(sites):
     listed = {line.split()[0] for line in sites["lab"].cli("jobs").stdout.splitlines()}
     assert "node_list" in listed
     assert {name for name in dir(sites["lab"].connect().jobs) if name[0] != "_"} == listed
-
-
-def test_a_token_that_the_socket_ignores_gets_a_warning(sites, shell, tmp_path):
-    token = tmp_path / "token"
-    token.write_text(sites["lab"].output("token_create", name="script")["token"])
-    whoami = f"whoami --socket {sites['lab'].nodes[0].socket}"
-    assert "ignores the token" in shell(whoami, TIEBEAM_TOKEN_FILE=str(token))
-    assert "warning" not in shell(whoami)
