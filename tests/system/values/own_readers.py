@@ -4,24 +4,21 @@ A file's extension is its `--format`. Beside an export lies EXPORT.values: a JSO
 key, without a leading `/`, to what `etcdctl get --print-value-only` or `consul kv get` printed.
 
 TIEBEAM_SETTINGS_FILES names a folder with real files, which `test_import.py` compares with these
-readers. Without it, that test is left out. TIEBEAM_DOTENV_PYTHON names a Python that has python-
-dotenv.
+readers. Without it, that test is left out.
 """
 
 import json
 import os
 import subprocess
-import sys
 import tempfile
 import tomllib
 from pathlib import Path
+from unittest import mock
+
+import dotenv
 
 from lab.cluster import PATIENCE, need
 
-DOTENV = """
-import dotenv, json, sys
-print(json.dumps(dotenv.dotenv_values(sys.argv[1], interpolate=False)))
-"""
 # A resource bundle is read as UTF-8, and else as Latin-1.
 JAVA = """
 class Read {
@@ -44,8 +41,9 @@ def run(*argv):
 
 
 def read_env(file):
-    python = os.environ.get("TIEBEAM_DOTENV_PYTHON", sys.executable)
-    return json.loads(run(python, "-c", DOTENV, file))
+    """An import never reads its own environment."""
+    with mock.patch.dict(os.environ, clear=True):
+        return dotenv.dotenv_values(file)
 
 
 def read_properties(file):

@@ -18,6 +18,7 @@ from lab.watchers import Service
 from values.application import Application
 
 USED = "is used: revision"
+VARIABLES = {"PORT": "80", "port": "80"}
 
 
 @pytest.fixture(scope="module")
@@ -35,7 +36,7 @@ def cached_application(cluster, folder):
     app = Application(Service(cluster, reveal=True), folder)
     app.write_template("{{ VALUE.port }}")
     app.service.set({"port": 80})
-    assert read_live(app, app.start) == {"PORT": "80"}
+    assert read_live(app, app.start) == VARIABLES
     return app
 
 
@@ -104,7 +105,7 @@ def test_a_program_starts_with_the_last_values_and_their_secrets(cluster, app):
     revision = cluster.output("cluster_info")["revision"]
     with frozen(cluster.nodes):
         variables = app.start("--cache", app.cache, "--retry-for", str(2 * PATIENCE))
-    assert variables == {"PORT": "1.0", "PASSWORD": "sesame"}
+    assert variables == {"PORT": "1.0", "port": "1.0", "PASSWORD": "sesame", "password": "sesame"}
     assert re.search(rf"{USED} {revision}, read [1-9].* ago", app.said), app.said
     assert "sesame" not in app.said
 
@@ -120,14 +121,14 @@ def test_a_refusal_also_deletes_what_a_killed_writer_has_left(app):
 
 def test_a_cache_must_be_whole_and_have_all_paths(app):
     whole = app.cache.read_text()
-    assert app.start(*offline(app), "--prefix", "A_") == {"A_PORT": "80"}
+    assert app.start(*offline(app), "--prefix", "A_") == {"A_PORT": "80", "A_port": "80"}
     assert app.cache.read_text() == whole
     assert "lacks app/other" in app.refusal("app/other", *offline(app), status=4)
     for text in (whole[:-9], ""):
         app.cache.write_text(text)
         app.refusal(*offline(app), status=4)
         app.start("--cache", app.cache)
-        assert app.start(*offline(app)) == {"PORT": "80"}
+        assert app.start(*offline(app)) == VARIABLES
     app.cache.unlink()
     app.refusal(*offline(app), status=4)
     app.render(*offline(app), status=4)
@@ -145,7 +146,7 @@ def test_a_cache_that_another_user_can_write_is_refused(app):
 
 def test_a_cache_that_cannot_be_written_stops_no_start_and_replaces_no_other_file(app):
     for file in (app.token_file, app.folder / "absent/values", app.folder):
-        assert app.start("--cache", file) == {"PORT": "80"}
+        assert app.start("--cache", file) == VARIABLES
         assert f"cannot write the cache {file}" in app.said
     revoke_token(app.service)
     app.refusal("--cache", app.token_file, status=3)
@@ -163,9 +164,9 @@ def test_a_refusal_ends_the_cache(app, cause, status):
 
 
 def test_values_that_cannot_be_variables_leave_the_cache_as_it_was(app):
-    app.service.set({"port": 81, "PORT": 82})
+    app.service.set({"port": 81, "Port": 82})
     assert online(app, app.command_line("--cache", app.cache)).returncode == 1
-    assert app.start(*offline(app)) == {"PORT": "80"}
+    assert app.start(*offline(app)) == VARIABLES
 
 
 def test_render_writes_lost_files_from_the_cache_until_a_refusal(app):

@@ -34,7 +34,10 @@ def test_keys_become_names_and_values_become_text(service, app):
     plain = {"text": text, "empty": "", "none": None, "on": True, "share": 1.0, "big": 2**53 + 1}
     service.set(plain | {"redis": {"max-idle": 5}, "db.url": "007", "hosts": ["a", {"b": None}]})
     variables = app.start()
-    assert json.loads(variables.pop("HOSTS")) == ["a", {"b": None}]
+    assert json.loads(variables["HOSTS"]) == ["a", {"b": None}]
+    for key in ("text", "empty", "on", "share", "big", "db.url"):
+        assert variables.pop(key) == variables[key.upper().replace(".", "_")]
+    assert variables.pop("hosts") == variables.pop("HOSTS")
     assert variables == {
         "TEXT": text,
         "EMPTY": "",
@@ -47,8 +50,18 @@ def test_keys_become_names_and_values_become_text(service, app):
     assert app.start("--prefix", "SHOP_")["SHOP_REDIS_MAX_IDLE"] == "5"
 
 
+def test_keep_case_sets_only_the_keys_as_they_are(service, app):
+    variables = {"http_proxy": "a", "HTTP_PROXY": "b", "db.Url": "c", "PORT": "80"}
+    service.set(variables)
+    assert app.start() == variables | {"DB_URL": "c"}
+    assert app.start("--keep-case") == variables
+    assert app.start("--keep-case", "--prefix", "X_") == {f"X_{k}": v for k, v in variables.items()}
+    service.set({"LD_PRELOAD": "a"})
+    assert "reserved" in app.refusal("--keep-case")
+
+
 def test_later_paths_win_also_over_inherited_variables(service, app):
-    service.set({"a": {"x": "a", "y": "a", "z": None}, "b": {"x": "b", "y": None}})
+    service.set({"a": {"X": "a", "Y": "a", "Z": None}, "b": {"X": "b", "Y": None}})
     inherited = {"X": "old", "Y": "old", "Z": "old"}
     app.paths = [f"{service.path}/a", f"{service.path}/b"]
     assert app.start(**inherited) == {"X": "b", "Y": "a", "Z": "old"}
@@ -99,9 +112,9 @@ def test_a_value_that_cannot_be_a_variable_stops_the_start(service, app, value, 
 
 def test_a_name_that_only_resembles_a_reserved_one_is_set(service, app):
     service.set({"ldap": "a", "paths": "b", "log": {"path": "c"}})
-    assert app.start() == {"LDAP": "a", "PATHS": "b", "LOG_PATH": "c"}
+    assert app.start() == {"LDAP": "a", "ldap": "a", "PATHS": "b", "paths": "b", "LOG_PATH": "c"}
     service.set({"path": "d"})
-    assert app.start("--prefix", "SHOP_") == {"SHOP_PATH": "d"}
+    assert app.start("--prefix", "SHOP_") == {"SHOP_PATH": "d", "SHOP_path": "d"}
 
 
 def test_an_absent_or_forbidden_path_stops_the_start(service, app):
@@ -118,7 +131,7 @@ def test_a_secret_needs_the_right_to_reveal_and_reaches_no_file(cluster, tmp_pat
     assert "reveal" in app.refusal(status=3)
     rights = {"may": ["config_get"], "paths": [service.path], "reveal": True}
     cluster.output("permit_issue", rights, to=service.name)
-    assert app.start() == {"PASSWORD": "only-for-the-shop"}
+    assert app.start() == dict.fromkeys(["PASSWORD", "password"], "only-for-the-shop")
     assert not files_with(app, "only-for-the-shop")
 
 

@@ -1,16 +1,15 @@
 """`config export` writes what `config import` reads."""
 
 import json
-import os
 
 import pytest
 
 from lab.cluster import wait_for
 from lab.seeds import dice
-from values.own_readers import read_env
 from values.vault import Vault, new_path
 
-FORMATS = ["yaml", "json", "env"]
+# `test_env_files.py` has the round trip of `env`, which cannot hold every value.
+WHOLE_FORMATS = ["yaml", "json"]
 # Each means something else to YAML, to a `.env` file or to the command line.
 WORDS = [
     *["null", "~", "true", "No", "on", "007", "0x1F", "1e3", "1.0", ".inf", "1_000", "12:30"],
@@ -50,13 +49,6 @@ def value(depth):
     return text()
 
 
-def values_for(form):
-    if form == "env":
-        names = [f"{name}{number or ''}" for name in NAMES for number in range(5)]
-        return {name: text() for name in names} | {"UNSET": None}
-    return {key(): value(3) for _ in range(50)}
-
-
 def export(cluster, path, *flags, **options):
     return cluster.cli("config", "export", path, *flags, **options)
 
@@ -74,34 +66,25 @@ def round_trip(cluster, values, form, file):
 
 
 @pytest.mark.parametrize("cases", [8, pytest.param(200, marks=pytest.mark.long)])
-@pytest.mark.parametrize("form", FORMATS)
+@pytest.mark.parametrize("form", WHOLE_FORMATS)
 def test_an_export_and_an_import_give_the_same_values(cluster, tmp_path, form, cases):
     for _ in range(cases):
-        round_trip(cluster, values_for(form), form, tmp_path / f"values.{form}")
+        values = {key(): value(3) for _ in range(50)}
+        round_trip(cluster, values, form, tmp_path / f"values.{form}")
 
 
-@pytest.mark.parametrize("form", FORMATS)
+@pytest.mark.parametrize("form", WHOLE_FORMATS)
 def test_each_awkward_text_comes_back(cluster, tmp_path, form):
     values = {f"K{number}": word for number, word in enumerate(WORDS)}
     round_trip(cluster, values, form, tmp_path / f"values.{form}")
 
 
-@pytest.mark.parametrize("values", [{"A": "b: c"}, {"A": "b:", "C": "d"}, {"A": None}])
+@pytest.mark.parametrize("values", [{"A": "b: c"}, {"A": "b:", "C": "d"}])
 def test_a_short_env_file_is_not_taken_for_yaml(cluster, tmp_path, values):
     round_trip(cluster, values, "env", tmp_path / "values.env")
 
 
-if "TIEBEAM_DOTENV_PYTHON" in os.environ:
-
-    def test_python_dotenv_reads_the_same_values(cluster, tmp_path):
-        for _ in range(8):
-            values, path, file = values_for("env"), new_path(), tmp_path / "values.env"
-            cluster.client.config_set(path, values)
-            file.write_bytes(export(cluster, path, "--format", "env").stdout.encode())
-            assert read_env(file) == values
-
-
-@pytest.mark.parametrize("form", FORMATS)
+@pytest.mark.parametrize("form", [*WHOLE_FORMATS, "env"])
 def test_secrets_are_left_out_and_named(cluster, tmp_path, form):
     vault, copy, file = Vault(cluster), new_path(), tmp_path / f"values.{form}"
     ended = export(cluster, vault.path, "--format", form)
@@ -136,21 +119,11 @@ def test_reveal_needs_its_right_and_is_recorded(cluster):
 
 def test_each_value_that_env_cannot_hold_is_named(cluster):
     path = new_path()
-    unfit = {"port": 80, "on": True, "list": ["a"], "map": {"a": "b"}, "empty": {}, "a=b": "c"}
-    cluster.client.config_set(path, unfit | {"fine": "text"})
+    unfit = {"list": ["a"], "map": {"a": "b"}, "empty": {}, "a=b": "c", "EXPANDED": "it's $HOME"}
+    cluster.client.config_set(path, unfit | {"fine": "$HOME", "fine_port": 80, "fine_flag": True})
     ended = export(cluster, path, "--format", "env", check=False)
     assert (ended.returncode, ended.stdout) == (1, "")
     assert all(f"{path}/{name}" in ended.stderr for name in unfit) and "fine" not in ended.stderr
-
-
-def test_a_value_that_a_shell_would_expand_is_named(cluster):
-    path = new_path()
-    cluster.client.config_set(path, {"QUOTED": "$HOME"})
-    assert not export(cluster, path, "--format", "env").stderr
-    cluster.client.config_set(f"{path}/EXPANDED", "it's $HOME")
-    said = export(cluster, path, "--format", "env").stderr
-    assert "warning" in said and "EXPANDED" in said and "QUOTED" not in said, said
-    assert not export(cluster, path, "--format", "json").stderr
 
 
 def test_only_a_map_can_be_exported(cluster):

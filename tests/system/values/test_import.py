@@ -45,7 +45,7 @@ def assignments(pairs):
 
 ENV = r"""# The shop's settings
 export PORT=080 # http
-URL = ${HOST}/a#b
+URL = ${HOST:-db}:$PORT/a#b
 EMPTY= # nothing
 RAW='a\n # b'
 TEXT="é\t\"
@@ -73,7 +73,7 @@ TREE = {"db": {"port": "080", "a.b": "é\r\n"}, "empty": "", "folder": {}}
 SAMPLES = {
     "env": (
         ENV,
-        {"PORT": "080", "URL": "${HOST}/a#b", "EMPTY": "", "RAW": r"a\n # b", "TEXT": 'é\t"\nb'},
+        {"PORT": "080", "URL": "db:080/a#b", "EMPTY": "", "RAW": r"a\n # b", "TEXT": 'é\t"\nb'},
     ),
     "properties": (
         PROPERTIES,
@@ -176,15 +176,15 @@ def test_the_preview_names_the_format_that_it_found(cluster, load, path, name, k
 
 
 @pytest.mark.parametrize(
-    ("name", "text", "values", "kind"),
+    ("name", "text", "values"),
     [
-        ("shop.properties", "port: 80\n", {"port": 80}, "properties"),
-        ("kv.json", etcd(PAIRS), json.loads(etcd(PAIRS)), "etcd"),
+        ("shop.properties", "port: 80\n", {"port": 80}),
+        ("kv.json", etcd(PAIRS), json.loads(etcd(PAIRS))),
     ],
     ids=["properties", "etcd"],
 )
-def test_a_file_that_is_yaml_keeps_that_meaning(cluster, load, path, name, text, values, kind):
-    assert re.search(f"warning: .*--format {kind}", load(name, text))
+def test_a_file_that_resembles_another_format_can_be_yaml(cluster, load, path, name, text, values):
+    assert "warning" not in load(name, text, "--yes --format yaml")
     assert_stored(cluster, path, values)
 
 
@@ -222,7 +222,7 @@ def test_merging_the_documents_of_properties_gets_a_warning(load):
 def test_one_of_several_documents_is_imported(cluster, load, path):
     text = "# profiles\n---\na: 1\n---\nb: |\n  ---\n---\nc: 3\n"
     for flags in ("--yes", "--yes --document 4"):
-        assert "--document, from 1 to 3" in load("all.yml", text, flags, status=2)
+        assert "--document: 1, 2, 3" in load("all.yml", text, flags, status=2)
     load("all.yml", text, "--yes --document 2")
     assert_stored(cluster, path, {"b": "---\n"})
 

@@ -1,4 +1,4 @@
-"""Imports with a password in clear or a hash in a secret's place, and warnings of a `.env` file."""
+"""Imports with a password in clear or a hash in a secret's place."""
 
 import base64
 import json
@@ -10,7 +10,6 @@ from lab.records import wait_for_record
 from lab.render import Server
 from lab.templates import Template, open_cluster
 from lab.watchers import Service
-from values.application import Application
 from values.vault import Vault, new_password, new_path, revealed, revision, shell_of
 
 NOT_COPIED = "only the hash of a secret"
@@ -159,27 +158,6 @@ def test_no_hash_reaches_a_nodes_file(cluster):
     ended = site.wait(store_hash(cluster, "app/copied/pw", Vault(cluster)))
     assert not ended.ok and f"{RENDERED} in place of app/copied/pw" in ended.description
     assert site.text() == before
-
-
-def test_keep_case_gives_a_program_the_names_of_its_file(cluster, load, tmp_path):
-    service = Service(cluster)
-    app = Application(service, tmp_path)
-    variables = {"http_proxy": "a", "HTTP_PROXY": "b", "db.Url": "c", "PORT": "80"}
-    text = "".join(f"{name}={value}\n" for name, value in variables.items())
-    said = warnings(load(text, name="shop.env", to=service.path))
-    assert "--keep-case for db.Url, http_proxy" in said and "PORT" not in said
-    assert "--keep-case" in app.refusal()
-    assert app.start("--keep-case") == variables
-    assert app.start("--keep-case", "--prefix", "X_") == {f"X_{k}": v for k, v in variables.items()}
-    service.set({"LD_PRELOAD": "a"})
-    assert "reserved" in app.refusal("--keep-case")
-
-
-def test_a_reference_in_a_dotenv_file_is_named(cluster, load, path):
-    said = warnings(load("HOST=db1\nURL=pg://${HOST}/shop\nPRICE=$5\n", name="shop.env"))
-    assert "not expanded" in said and "URL" in said and "PRICE" not in said
-    assert cluster.client.config_get(f"{path}/URL") == "pg://${HOST}/shop"
-    assert not warnings(load({"url": "pg://${HOST}/shop"}))
 
 
 def test_an_answer_reads_no_file_that_a_key_names(cluster, load, path, tmp_path, monkeypatch):
