@@ -80,12 +80,14 @@ def test_a_move(examples, cluster):
 
 @covers("cluster_freeze_add", "cluster_freeze_override", "cluster_freeze_remove")
 @holds("cluster_freeze_list")
-def test_a_freeze(examples):
+def test_a_freeze(examples, cluster):
     examples.reason = "winter sale"
+    cluster.client.config_set("app/shop/port", 80)
     examples.override("cluster_freeze_add", jobs=["command_run"])
     change_each(examples, "cluster_freeze_add cluster_freeze_override")
     examples.read("cluster_freeze_list")
     examples.change("cluster_freeze_remove")
+    cluster.client.config_delete("app/shop")
 
 
 @covers("config_confirm", "config_revert")

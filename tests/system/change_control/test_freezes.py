@@ -110,6 +110,7 @@ def test_who_may_list_and_override(cluster, name):
 
 def test_a_freeze_is_a_metric_and_a_message_and_no_problem(make_cluster):
     cluster = make_cluster()
+    cluster.client.config_set("app/shop/port", 80)
     tls = ssl.create_default_context(cafile=cluster.ca_file)
     options = {"verify": tls, "auth": ("admin", PASSWORD), "timeout": PATIENCE, "trust_env": False}
     with Receiver() as receiver:
@@ -123,7 +124,7 @@ def test_a_freeze_is_a_metric_and_a_message_and_no_problem(make_cluster):
 def test_a_freeze_ends_by_itself_and_the_next_one_drops_it(cluster, name):
     freeze(cluster, name, paths=[f"app/{name}"], for_s=1)
     wait_for("its end", lambda: change(cluster.client, f"app/{name}/port").name == "OK")
-    freeze(cluster, "next", paths=["app/next"])
+    freeze(cluster, "next", paths=[f"app/{name}"])
     assert name not in cluster.client.config_get("freezes")
 
 
@@ -144,6 +145,7 @@ def test_a_plan_is_declined_and_not_stale(cluster, name):
 
 def test_an_approval_outlasts_the_freeze(make_cluster):
     cluster = make_cluster()
+    cluster.client.config_set("app/shop/port", 80)
     rule = Rule(cluster).turn_on()
     freeze(cluster, "sale", paths=["app/shop/port"])
     planned = rule.approved("config_set", {"path": "app/shop", "value": {"port": 1}})
@@ -276,6 +278,8 @@ def test_a_revert_and_its_rollout_pass():
 def test_a_change_beside_100_freezes(make_cluster):
     plain, frozen = make_cluster(), make_cluster()
     for number in range(100):
+        for cluster in (plain, frozen):
+            cluster.client.config_set(f"app/other{number}", 1)
         freeze(frozen, f"f{number}", paths=[f"app/other{number}"], for_s=3600)
     costs = {plain: [], frozen: []}
     for _ in range(11):

@@ -133,7 +133,7 @@ def test_a_step_of_hours_follows_the_local_clock(cluster, day, hours):
 def test_patterns_of_other_schedulers(make_cluster):
     cluster = make_cluster()
     for cron, words, first in [
-        ("0 0 1-7 * */7", "both day and weekday", "02T00:00:00"),
+        ("0 0 1-7 * 0", "both day and weekday", "02T00:00:00"),
         ("0 0 12 ? * 1-5", "Quartz", "01T12:00:00"),
         ("0 0 12 ? * MON-FRI", None, "01T12:00:00"),
         ("30 2 * * * *", None, "01T00:02:30"),

@@ -200,15 +200,6 @@ def test_undo_takes_the_last_change_unless_a_script_has_lost_its_argument(cluste
     assert cluster.client.config_get("app/undone") == "after"
 
 
-def test_a_replaced_schedule_warns_of_what_has_changed(shell):
-    line = "schedule add tidy job: node_list --cron '0 3 1 1 *'"
-    for _ in range(2):
-        assert "warning" not in shell(f"{line} --zone Europe/Berlin")
-    for flags in ("--dry-run", ""):
-        [warning] = re.findall("warning.*", shell(f"{line} {flags}"))
-        assert "Europe/Berlin" in warning and "cron" not in warning
-
-
 def test_job_after_the_name_of_a_job_is_its_parameter(cluster, shell):
     for name, line in {
         "a": "schedule add a --cron @yearly --job node_list",

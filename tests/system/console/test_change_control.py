@@ -49,6 +49,7 @@ def test_every_page_counts_down_until_the_change_is_resolved(page, cluster, node
 
 
 def test_every_page_and_a_deferred_job_show_a_freeze(page, cluster):
+    cluster.client.config_set("app/shop", 0)
     freeze = {"name": "sale", "paths": ["app/shop"], "for_s": 600}
     cluster.client.exec("cluster_freeze_add", freeze, reason="<b>winter</b> sale")
     visit(page, "nodes")

@@ -204,14 +204,16 @@ def test_an_unchanged_edit_keeps_the_schedule_of_a_plain_user(profile, cluster, 
     assert_edit_changes_nothing(page, cluster, "schedules/007")
 
 
-def test_edit_and_run_now_ask_for_the_secrets_of_a_schedule(page, cluster):
+def test_run_now_asks_for_the_secrets_of_a_schedule_and_edit_withholds_them(page, cluster):
     params = {"argv": shell("true"), "env": {"WORD": "open-sesame"}}
     cluster.output("schedule_add", LEAP_DAY, name="secretive", job="command_run", params=params)
-    for label in ("Edit", "Run now"):
-        visit(page, "schedules/secretive")
-        button(page, label).click()
-        expect(page.locator("#job-form .notice", has_text="secrets")).to_contain_text("env")
-        assert "open-sesame" not in page.url + page.content()
+    visit(page, "schedules/secretive")
+    button(page, "Run now").click()
+    expect(page.locator("#job-form .notice", has_text="secrets")).to_contain_text("env")
+    assert "open-sesame" not in page.url + page.content()
+    edit(page, "schedules/secretive")
+    expect(field(page, "params")).to_have_value(re.compile("env.*withheld", re.S))
+    assert "open-sesame" not in page.url + page.content()
 
 
 @pytest.mark.long

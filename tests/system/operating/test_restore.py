@@ -62,6 +62,7 @@ def test_a_restore_lists_what_is_left_to_do(make_cluster, tiebeamd):
     for name in ("resume", "pause", "remove", "idle"):
         cluster.output("schedule_add", name=name, cron="@yearly", job="node_list")
     cluster.output("schedule_pause", name="idle")
+    cluster.client.config_set("app/shop", 1)
     change = cluster.client.config_set("app/risky", 1, confirm_within_s=3600)
     freeze = {"name": "sale", "paths": ["app/shop"], "for_s": 3600}
     cluster.client.exec("cluster_freeze_add", freeze, reason="winter sale")
