@@ -209,7 +209,9 @@ pub fn stringify_scalars(fields: &mut Value) {
             Value::Null | Value::String(_) => {}
         }
     }
-    for pointer in STRING_FIELDS.iter().filter(|pointer| !pointer.starts_with("/with")) {
+    for pointer in
+        STRING_FIELDS.iter().filter(|pointer| !pointer.starts_with("/with") && **pointer != "/when")
+    {
         fields.pointer_mut(pointer).into_iter().for_each(stringify_recursively);
     }
 }

@@ -34,7 +34,7 @@ pub const NAMES: [&str; 24] = [
 ];
 
 /// JSON pointers to the string fields of a device, profile, program or advice rule.
-pub const STRING_FIELDS: [&str; 20] = [
+pub const STRING_FIELDS: [&str; 21] = [
     "/address",
     "/also",
     "/argv",
@@ -53,6 +53,7 @@ pub const STRING_FIELDS: [&str; 20] = [
     "/ssh/credential",
     "/ssh/reboot",
     "/ssh/user",
+    "/when",
     "/with/program",
     "/with/to",
 ];

@@ -17,8 +17,8 @@ use tiebeam_proto::time::Time;
 pub const DEFAULT_TAG: &str = "default";
 
 /// JSON pointers to the image fields whose values must be strings.
-pub const STRING_FIELDS: [&str; 6] =
-    ["/fits", "/needs/from", "/needs/versions", "/order", "/tags", "/version"];
+pub const STRING_FIELDS: [&str; 7] =
+    ["/fits", "/needs/from", "/needs/power", "/needs/versions", "/order", "/tags", "/version"];
 
 /// Images by name.
 pub type FirmwareImagesByName = BTreeMap<String, FirmwareImageMetadata>;
