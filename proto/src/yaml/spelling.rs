@@ -96,7 +96,8 @@ impl Node {
 /// Programs print very large and very small floats in several ways, none of which is a version.
 fn is_exact_float(word: &str, value: &Value) -> bool {
     let number = value.as_f64().filter(|_| value.is_f64());
-    number.is_some_and(|it| word.contains(['e', 'E']) || word == it.to_string())
+    let digits = word.strip_suffix(".0").unwrap_or(word);
+    number.is_some_and(|it| word.contains(['e', 'E']) || digits == it.to_string())
 }
 
 #[cfg(test)]
