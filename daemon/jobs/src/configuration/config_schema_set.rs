@@ -140,7 +140,7 @@ pub(crate) fn check_keywords(schema: &Value) -> Result<(), JobError> {
     Err(JobError::Failed(format!(
         "`schema` has a keyword that would check nothing: {}. A keyword of your own needs the \
          prefix `x-`. {remedy}",
-        list_some(&unknown, 20)
+        list_some(&Vec::from_iter(unknown.iter().map(|it| it.escape_debug())), 20)
     )))
 }
 
