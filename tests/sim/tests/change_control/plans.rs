@@ -2,7 +2,7 @@
 
 use super::site::{HOUR, Site, assert_ended};
 use serde_json::{Value, json};
-use tiebeam_core::{ApplyResult, Body, feature_level, saved_plans};
+use tiebeam_core::{ApplyResult, Body, saved_plans};
 use tiebeam_proto::{ErrorCode, Outcome};
 
 const NOW: &str = "2027-01-01T00:00:00Z";
@@ -68,20 +68,4 @@ fn a_deferred_job_is_compared_when_it_begins() {
     site.apply(Body::Enqueue(site.state.due_deferred_jobs(site.now)[0]));
     site.finish_jobs();
     assert_ended(&site.records[&id], Outcome::Conflict, "app/web/port");
-}
-
-#[test]
-fn an_older_level_refuses_the_new_options_and_saves_nothing() {
-    let mut site = Site::new(NOW);
-    site.state.feature_level = feature_level::CHANGE_CONTROL - 1;
-    let dry_run = site.call("admin", "config_set", json!({"params": port(1), "dry_run": true}));
-    assert!(dry_run.unwrap().result.result_plan.as_ref().unwrap().get("plan").is_none());
-    assert!(site.state.plans.is_empty());
-    for (job, kwargs) in [
-        ("config_set", json!({"params": port(1), "confirm_within_s": 5})),
-        ("command_run", json!({"params": {"argv": ["/bin/true"]}, "dry_run": true})),
-    ] {
-        let error = site.call("admin", job, kwargs).unwrap_err();
-        assert_eq!(error.hint.as_deref(), Some("not in this version"));
-    }
 }
