@@ -30,6 +30,7 @@ fn syntax_error(text: &str, error: &Error) -> YamlError {
     let is_trailing_comma = before.trim_end().ends_with(',') && rest.starts_with(['}', ']']);
     let reason = match super::guess_stray_text(text, line) {
         Some(hint) => hint,
+        None if rest.starts_with("//") || rest.starts_with("/*") => super::syntax_hints::NO_COMMENT,
         None if is_trailing_comma => "JSON takes no comma before this bracket",
         None => message.split(" at line ").next().unwrap_or_default(),
     };
