@@ -1,12 +1,13 @@
-//! The backups in a store, and the rules that choose among them: which to build on, which to
-//! remove, and which to restore.
+//! The backups in a store, and the rules that choose among them: which to build on, and which
+//! to remove.
 
+use crate::archive_history::ArchiveHistory;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The allowed skew between the backup store's clock, which timestamps archived WAL, and the
 /// database's clock.
-const CLOCK_TOLERANCE_US: i64 = 5_000_000;
+pub(crate) const CLOCK_TOLERANCE_US: i64 = 5_000_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -19,12 +20,17 @@ pub struct DatabaseBackupCatalogEntry {
     pub prior: Option<String>,
     pub database: String,
     pub database_id: String,
+    /// The time of the last restore or recovery of the cluster that made the backup, or 0. Releases
+    /// before 0.2.0 noted none.
+    pub incarnation_us: Option<i64>,
     /// The sequence number of the job that made the backup.
     pub bid: u64,
     pub level: u32,
     /// The major version of PostgreSQL.
     pub version: u32,
     pub started_s: i64,
+    /// The start of the archive's first backup, if this is a later one. That may have expired.
+    pub archive_began_s: Option<i64>,
     /// The time of a dummy commit that the primary made after the backup. The commit's success
     /// proves that the server had not been replaced as the primary during the backup. If this is
     /// `None`, the backup is unusable, because its WAL may have diverged from the new primary's.
@@ -84,6 +90,10 @@ pub struct DatabaseBackupListing {
 }
 
 impl DatabaseBackupCatalogEntry {
+    pub fn archive_begin_s(&self) -> i64 {
+        self.archive_began_s.unwrap_or(self.started_s)
+    }
+
     pub fn has_expired(&self, now_s: i64) -> bool {
         self.expires_s.is_some_and(|expires_s| expires_s <= now_s)
     }
@@ -129,42 +139,32 @@ impl DatabaseBackupListing {
     }
 
     /// The backups of a database that have expired or are unusable, and that no other one needs.
-    /// The newest usable backup always stays, and so does the newest one without damage.
+    /// The newest usable backup always stays, and so do the newest one without damage and those
+    /// that another cluster may need.
     pub fn removable_backups(
         &self,
         database_id: &str,
+        history: &ArchiveHistory<'_>,
         now_s: i64,
     ) -> Vec<&DatabaseBackupCatalogEntry> {
-        let own = || self.backups.iter().filter(|backup| backup.database_id == database_id);
+        let is_own = |backup: &&DatabaseBackupCatalogEntry| {
+            backup.database_id == database_id && !history.is_shared(&backup.archive)
+        };
+        let own = || self.backups.iter().filter(is_own);
         let usable = || own().filter(|backup| backup.confirmed_us.is_some());
         let newest = [usable().next_back(), usable().rfind(|backup| !backup.has_error)];
-        let unexpired = usable().filter(|backup| !backup.has_expired(now_s));
+        let unexpired =
+            usable().filter(|it| !it.has_expired(now_s) || history.is_last_inherited(it));
         let kept = unexpired.chain(newest.into_iter().flatten());
         let needed = Vec::from_iter(kept.flat_map(|kept| self.dependencies(kept).chain([kept])));
         own().filter(|backup| !needed.contains(backup)).collect()
     }
 }
 
-/// Joins the times that these backups can restore into ranges, oldest first.
-pub fn restorable_ranges_us<'a>(
-    backups: impl Iterator<Item = &'a DatabaseBackupCatalogEntry>,
-) -> Vec<(i64, i64)> {
-    let mut each =
-        Vec::from_iter(backups.filter_map(DatabaseBackupCatalogEntry::restorable_range_us));
-    each.sort_unstable();
-    let mut ranges: Vec<(i64, i64)> = Vec::new();
-    for (from, until) in each {
-        match ranges.last_mut() {
-            Some((_, end)) if from <= *end => *end = until.max(*end),
-            _ => ranges.push((from, until)),
-        }
-    }
-    ranges
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::archive_history::Lineage;
 
     /// A backup is a label, the label that it builds on, and its expiry. `?` marks it as unusable,
     /// and `!` as damaged.
@@ -197,10 +197,13 @@ mod tests {
         ];
         for (backups, removed) in cases {
             let listing = listing(backups);
-            let labels =
-                listing.removable_backups("", 50).into_iter().map(|backup| backup.label.as_str());
+            let history = ArchiveHistory::new(listing.backups.iter(), &Lineage::default());
+            let labels = listing
+                .removable_backups("", &history, 50)
+                .into_iter()
+                .map(|backup| backup.label.as_str());
             assert_eq!(Vec::from_iter(labels), removed, "{backups:?}");
-            assert!(listing.removable_backups("another", 50).is_empty());
+            assert!(listing.removable_backups("another", &history, 50).is_empty());
         }
     }
 
@@ -227,7 +230,8 @@ mod tests {
                 ..DatabaseBackupCatalogEntry::default()
             });
         assert_eq!(backups.each_ref().map(|one| one.wal.unwrap().has_gap), [true, true, false]);
-        let ranges = restorable_ranges_us(backups.iter());
+        let ranges =
+            ArchiveHistory::new(backups.iter(), &Lineage::default()).restorable_ranges_us();
         assert_eq!(ranges, [(25_000_000, 50_000_000), (65_000_000, 80_000_000)]);
         assert!(!backups.iter().any(|backup| backup.can_restore_to_time(60_000_000)));
     }

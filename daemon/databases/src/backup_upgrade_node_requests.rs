@@ -3,6 +3,7 @@
 //! A request gives only the name of the backup store (a remote volume). The node's daemon adds the
 //! store's address and secret key.
 
+use crate::archive_history::Lineage;
 use crate::config::ResolvedDatabase;
 use crate::node_requests::InitOptions;
 use serde::{Deserialize, Serialize};
@@ -85,6 +86,8 @@ pub struct DatabaseBackupOptions {
     pub expires_s: Option<i64>,
     /// The master's current time, which decides whether older backups have expired.
     pub now_s: i64,
+    #[serde(default)]
+    pub lineage: Lineage,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]

@@ -19,6 +19,7 @@
 pub mod access_rules;
 pub mod agent_protocol;
 pub mod agent_rules;
+pub mod archive_history;
 pub mod backup_catalog;
 pub mod backup_upgrade_node_requests;
 pub mod config;
@@ -31,6 +32,8 @@ pub mod import;
 pub mod node_requests;
 pub mod node_suspension_and_reserves;
 pub mod problems;
+#[cfg(test)]
+mod restore_property;
 pub mod server_parameters;
 pub mod size_units;
 pub mod wal_archive_state;

@@ -14,6 +14,7 @@ use crate::disk_space::Thresholds;
 use crate::health::Health;
 use crate::size_units::parse_size;
 use serde::{Deserialize, Serialize};
+use tiebeam_core::State;
 
 /// The size of a WAL segment, which no job changes.
 pub const SEGMENT_BYTES: u64 = 16 << 20;
@@ -94,6 +95,11 @@ impl ResolvedDatabase {
                    no backup has begun a new one";
         self.active_wal_archive().is_none().then(|| why.to_owned())
     }
+}
+
+/// False for a restored or recovered cluster that has made no backup yet, and so may be a drill.
+pub fn backed_up_since_recovery(state: &State, database: &ResolvedDatabase) -> bool {
+    state.recovery.time.is_none_or(|time| database.config.backup_end_s >= Some(time.0 / 1_000_000))
 }
 
 /// Reads a value of `wal_keep_size`. A number without a unit means megabytes.

@@ -1,6 +1,6 @@
 //! Backs a running primary up, and removes backups from a store.
 
-use crate::backup_listing::{list_backups, list_damaged_files};
+use crate::backup_listing::{add_wal_coverage, list_backups, list_damaged_files};
 use crate::instance_directory::SOCKETS;
 use crate::pgbackrest::{
     PgBackRestRunner, describe_failure, forward_warnings, parse_last_error, run_pgbackrest,
@@ -13,6 +13,7 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
+use tiebeam_databases::archive_history::ArchiveHistory;
 use tiebeam_databases::backup_catalog::{DatabaseBackupCatalogEntry, DatabaseBackupListing};
 use tiebeam_databases::backup_upgrade_node_requests::{
     DatabaseBackupOptions, LocalPostgresInstanceRef,
@@ -191,6 +192,9 @@ impl LocalPostgresPrimary {
             format!("bid={}", options.bid),
             format!("level={level}"),
         ];
+        notes.extend(options.lineage.incarnation_us.map(|time| format!("incarnation_us={time}")));
+        let first = listing.backups.iter().find(|backup| backup.archive == *archive);
+        notes.extend(first.map(|first| format!("archive_began_s={}", first.archive_begin_s())));
         notes.extend(options.expires_s.map(|time| format!("expires_s={time}")));
         let mut command = self.pgbackrest_command(pgbackrest, "backup", archive);
         command.args([kind, "--start-fast", "--no-expire-auto", "--no-resume"]);
@@ -229,8 +233,17 @@ fn remove_expired(
     listing: &DatabaseBackupListing,
     options: &DatabaseBackupOptions,
 ) {
+    let mut own = listing.clone();
+    own.backups.retain(|backup| backup.database_id == options.database_id);
+    // Listing all WAL takes long, and one archive has no rival.
+    if own.backups.iter().any(|backup| backup.archive != options.archive)
+        && let Err(error) = add_wal_coverage(pgbackrest, &mut own, &options.database)
+    {
+        return warn(&format!("expired backups were not removed: {error}"));
+    }
+    let history = ArchiveHistory::new(own.backups.iter(), &options.lineage);
     let mut expired: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for old in listing.removable_backups(&options.database_id, options.now_s) {
+    for old in own.removable_backups(&options.database_id, &history, options.now_s) {
         expired.entry(&old.archive).or_default().push(old.label.clone());
     }
     for (archive, labels) in expired {

@@ -12,12 +12,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::job::live::parse_job_id;
+use tiebeam_databases::archive_history::Lineage;
 use tiebeam_databases::backup_catalog::DatabaseBackupCatalogEntry;
 use tiebeam_databases::backup_upgrade_node_requests::{
     DatabaseBackupOptions, DatabaseBackupStoreOperation,
 };
 use tiebeam_databases::config::{BackupDamage, ResolvedDatabase};
-use tiebeam_databases::wal_archive_state::WalArchiveConfig;
+use tiebeam_databases::wal_archive_state::{WalArchiveConfig, backed_up_since_recovery};
 
 params! { struct Args<'a> {
     db_name: &'a str = DB_NAME;
@@ -79,6 +80,10 @@ async fn plan_backup(database: &DatabaseHandle<'_>) -> Result<DatabaseBackupPlan
     let now = run.clock().now();
     let expiry_field =
         if Args::read(run.params()).expire.is_some() { Args::expire } else { Args::expire_time };
+    // A wrong clock must cause no deletion. Nor must a drill, whose new archive does not overlap
+    // that of its original yet.
+    let keeps_expired = run.clock().suspect_offset_us().is_some()
+        || is_new_archive && !backed_up_since_recovery(&run.state(), resolved);
     let options = DatabaseBackupOptions {
         instance: resolved.into(),
         archive: archive.name.clone(),
@@ -88,9 +93,13 @@ async fn plan_backup(database: &DatabaseHandle<'_>) -> Result<DatabaseBackupPlan
         bid: parse_job_id(&run.job_id()).map_or(0, |(_, sequence)| sequence),
         level: Args::read(run.params()).level.and_then(|level| level.try_into().ok()).unwrap_or(0),
         expires_s: backup_params::parse_expiry_s(run.params(), expiry_field, now)?,
-        // Pass the time 0 if the master's clock may be wrong. No backup then counts as expired, so
-        // a wrong clock cannot cause a deletion.
-        now_s: if run.clock().suspect_offset_us().is_some() { 0 } else { now.0 / 1_000_000 },
+        // At the time 0, no backup counts as expired.
+        now_s: if keeps_expired { 0 } else { now.0 / 1_000_000 },
+        lineage: Lineage {
+            archive: Some(archive.name.clone()),
+            is_archiving: true,
+            ..Lineage::of(&run.state(), resolved)
+        },
     };
     Ok(DatabaseBackupPlan { primary, options, archive, is_new_archive })
 }

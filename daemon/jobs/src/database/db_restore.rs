@@ -13,12 +13,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tiebeam_core::feature_level;
 use tiebeam_core::job::declaration::{Declaration, Params};
-use tiebeam_databases::backup_catalog::{DatabaseBackupCatalogEntry, restorable_ranges_us};
+use tiebeam_databases::archive_history::{ArchiveHistory, Lineage};
+use tiebeam_databases::backup_catalog::DatabaseBackupCatalogEntry;
 use tiebeam_databases::backup_upgrade_node_requests::{
     DatabaseBackupStoreOperation, DatabaseRecoveryTarget, DatabaseRestoreOptions,
     DatabaseRestoreResult,
 };
-use tiebeam_databases::config;
+use tiebeam_databases::config::{self, ResolvedDatabase};
 use tiebeam_databases::health::Health;
 use tiebeam_databases::node_requests::{InitOptions, NodeOperation};
 use tiebeam_proto::RpcError;
@@ -133,63 +134,60 @@ async fn warn_about_unarchived_commits(run: &Run, source: &str) -> Result<(), Jo
     Ok(())
 }
 
-/// The finished backups of the database `source`, oldest first. Another cluster may have stored
-/// backups under the same name. If any backup has this cluster's database id `own_id`, only such
-/// backups are returned.
-fn usable_backups_of_source<'a>(
+/// The backups of the database `source`. Another cluster may have stored backups under the same
+/// name. If any backup has the id of this cluster's database `own`, only such backups count.
+fn history_of_source<'a>(
+    run: &Run,
     volumes: &'a [RemoteVolumeBackups],
     source: &str,
-    own_id: Option<&str>,
-) -> Result<Vec<(&'a RemoteVolumeBackups, &'a DatabaseBackupCatalogEntry)>, JobError> {
-    let mut backups = Vec::from_iter(backup_lookup::all_backups(volumes));
-    backups.retain(|(_, backup)| backup.database == source && backup.confirmed_us.is_some());
-    backups.sort_by_key(|(_, backup)| backup.confirmed_us);
-    if backups.iter().any(|(_, backup)| own_id == Some(&backup.database_id)) {
-        backups.retain(|(_, backup)| own_id == Some(&backup.database_id));
-    }
-    let Some((_, first)) = backups.first() else {
+    own: Option<&ResolvedDatabase>,
+) -> Result<ArchiveHistory<'a>, JobError> {
+    let mut backups = Vec::from_iter(backup_lookup::all_backups(volumes).map(|(_, it)| it));
+    backups.retain(|backup| backup.database == source && backup.confirmed_us.is_some());
+    let own = own.filter(|own| backups.iter().any(|backup| backup.database_id == own.config.id));
+    backups.retain(|backup| own.is_none_or(|own| backup.database_id == own.config.id));
+    let Some(first) = backups.first() else {
         return Err(JobError::Declined(format!(
             "no remote volume has a backup of {source}: db_backup_list show_foreign: true lists all"
         )));
     };
-    if backups.iter().any(|(_, backup)| backup.database_id != first.database_id) {
+    if backups.iter().any(|backup| backup.database_id != first.database_id) {
         return Err(JobError::Declined(format!(
             "the backups are of several databases with the name {source}: give `backup_id`"
         )));
     }
-    Ok(backups)
+    let lineage = own.map(|own| Lineage::of(&run.state(), own)).unwrap_or_default();
+    let history = ArchiveHistory::new(backups.into_iter(), &lineage);
+    for archive in history.foreign_archives() {
+        run.warn(format!(
+            "the archive {archive} is passed over, because another cluster wrote it, as in a \
+             drill. `backup_id` restores its backups"
+        ));
+    }
+    Ok(history)
 }
 
-/// Chooses the newest backup whose archived WAL can be replayed up to the restore target. One
-/// without damage comes first, because the WAL does not carry the damage of a page.
-fn choose_backup_for_restore_target<'a>(
-    backups: &[(&'a RemoteVolumeBackups, &'a DatabaseBackupCatalogEntry)],
-    source: &str,
-    target: DatabaseRecoveryTarget,
-) -> Result<(&'a RemoteVolumeBackups, &'a DatabaseBackupCatalogEntry), JobError> {
-    let newest_archive = backups.last().map(|(_, backup)| &backup.archive);
-    let reaches_target = |backup: &DatabaseBackupCatalogEntry| match target {
-        DatabaseRecoveryTarget::Time(time_us) => backup.can_restore_to_time(time_us),
-        _ => Some(&backup.archive) == newest_archive && backup.wal.is_some_and(|wal| !wal.has_gap),
-    };
-    let able = Vec::from_iter(backups.iter().filter(|(_, backup)| reaches_target(backup)));
-    // An archive that was replaced can overlap its successor by the clocks' tolerance.
-    let archive = able.last().map(|(_, backup)| &backup.archive);
-    let rank =
-        |backup: &DatabaseBackupCatalogEntry| (Some(&backup.archive) == archive, !backup.has_error);
-    if let Some(found) = able.into_iter().max_by_key(|(_, backup)| rank(backup)) {
-        return Ok(*found);
-    }
-    let ranges = restorable_ranges_us(backups.iter().map(|(_, backup)| *backup)).into_iter();
-    let ranges = ranges.map(|(from, until)| {
+fn refuse(history: &ArchiveHistory<'_>, source: &str, cause: &str) -> JobError {
+    let ranges = history.restorable_ranges_us().into_iter().map(|(from, until)| {
         format!("from {} to {}", Time(from).to_rfc3339(), Time(until).to_rfc3339())
     });
+    let ranges = Vec::from_iter(ranges).join(", and ");
+    JobError::Declined(format!("{cause}: {source} can be restored {ranges}"))
+}
+
+fn choose_backup<'a>(
+    run: &Run,
+    volumes: &'a [RemoteVolumeBackups],
+    source: &str,
+    own: Option<&ResolvedDatabase>,
+) -> Result<&'a DatabaseBackupCatalogEntry, JobError> {
+    let target = restore_target(run.params())?;
+    let history = history_of_source(run, volumes, source, own)?;
     let cause = match target {
         DatabaseRecoveryTarget::Time(_) => "`time` is outside the archive",
         _ => "the newest WAL lies beyond a gap",
     };
-    let ranges = Vec::from_iter(ranges).join(", and ");
-    Err(JobError::Declined(format!("{cause}: {source} can be restored {ranges}")))
+    history.choose(target).ok_or_else(|| refuse(&history, source, cause))
 }
 
 async fn plan_restore(run: &Run, node: u32, source: &str) -> Result<DatabaseRestorePlan, JobError> {
@@ -198,8 +196,7 @@ async fn plan_restore(run: &Run, node: u32, source: &str) -> Result<DatabaseRest
     let own = config::database(&state, source);
     let is_held = own.as_ref().is_some_and(|own| own.is_held_after_recovery());
     let archive_end = own.as_ref().and_then(|own| own.describe_archive_end());
-    let own = own.map(|own| own.config);
-    let own_archive = own.as_ref().and_then(|own| own.archive.as_ref());
+    let own_archive = own.as_ref().and_then(|own| own.config.archive.as_ref());
     let target = restore_target(run.params())?;
     let needed = own_archive.filter(|_| id.is_none()).map(|archive| &*archive.volume);
     let with_wal_of = id.is_none().then_some(source);
@@ -207,20 +204,17 @@ async fn plan_restore(run: &Run, node: u32, source: &str) -> Result<DatabaseRest
     let (volume, backup) = match id {
         Some(id) => backup_lookup::find_backup(&backup_lookup::index_by_path(&volumes), id)?,
         None => {
-            let backups =
-                usable_backups_of_source(&volumes, source, own.as_ref().map(|own| &*own.id))?;
-            choose_backup_for_restore_target(&backups, source, target)?
+            let chosen = choose_backup(run, &volumes, source, own.as_ref())?;
+            let mut all = backup_lookup::all_backups(&volumes);
+            all.find(|(_, backup)| *backup == chosen).expect("it was chosen from these")
         }
     };
     // An older archive lacks the newest commits.
     let is_latest = target == DatabaseRecoveryTarget::EndOfArchive;
     let is_other_archive = own_archive.is_some_and(|archive| archive.name != backup.archive);
-    if is_latest && is_other_archive {
-        if !is_held {
-            let why = "the newest archive has no usable backup: give a time or a `backup_id`";
-            return Err(JobError::Declined(why.to_owned()));
-        }
-        run.warn("the cluster's backup knows another archive than the newest one: check `until`");
+    if is_latest && is_other_archive && !is_held {
+        let why = "the newest archive has no usable backup: give a time or a `backup_id`";
+        return Err(JobError::Declined(why.to_owned()));
     }
     if backup.confirmed_us.is_none() {
         return Err(JobError::Declined("this backup did not finish, and is not usable".to_owned()));
