@@ -188,6 +188,7 @@ impl Disk {
             base: 0,
             previous_backup_end_s: None,
             ended: None,
+            is_given_up: false,
         });
         let chosen = ["0", "64MB", "8GB"].get(self.random.below(8) as usize).copied();
         database.config.parameters.extend(chosen.map(|it| ("wal_keep_size".into(), it.into())));

@@ -36,6 +36,9 @@ pub struct WalArchiveConfig {
     /// The time at which the master ended the archive, in RFC 3339.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<String>,
+    /// Whether a person has ended the archive, by removing its volume.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_given_up: bool,
 }
 
 /// The progress of a primary's archiver.
@@ -85,11 +88,17 @@ impl ResolvedDatabase {
             .filter(|archive| archive.base == base && archive.ended.is_none())
     }
 
+    /// The last archive, unless the database is meant to have none.
+    pub fn wanted_wal_archive(&self) -> Option<&WalArchiveConfig> {
+        let is_unwanted = |it: &WalArchiveConfig| it.is_given_up && self.lacks_archive_volume;
+        self.config.archive.as_ref().filter(|archive| !is_unwanted(archive))
+    }
+
     /// The reason why the database's last archive lacks its later commits, if that has ended.
     pub fn describe_archive_end(&self) -> Option<String> {
         let archive = self.config.archive.as_ref()?;
         if let Some(time) = &archive.ended {
-            return Some(format!("the archive took no WAL until {time}"));
+            return Some(format!("the archive ended at {time}"));
         }
         let why = "the archive ended with a forced election, a restore, a reset or an upgrade, and \
                    no backup has begun a new one";
@@ -154,7 +163,7 @@ impl Health {
 
     /// The reason why the WAL of a database that has backups is not being archived.
     pub fn wal_archiving_problem(&self) -> Option<String> {
-        let archive = self.database.config.archive.as_ref()?;
+        let archive = self.database.wanted_wal_archive()?;
         let volume = &archive.volume;
         let remedy = "no later time can be restored until you run db_backup_start";
         if let Some(time) = &archive.ended {

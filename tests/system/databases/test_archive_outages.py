@@ -15,7 +15,7 @@ def warning(result, words):
     return found[0]
 
 
-def test_a_stop_and_a_restore_warn_of_commits_that_the_archive_lacks(make_site):
+def test_latest_is_declined_for_commits_that_the_archive_lacks(make_site):
     site = make_site(1)
     store = site.add_directory_store()
     shop = site.create(redundancy=1)
@@ -32,8 +32,9 @@ def test_a_stop_and_a_restore_warn_of_commits_that_the_archive_lacks(make_site):
     shop.back_up()
     print("db_stop:", stop_with_unsent_rows(1, 20))
     print("problem:", shop.wait_for_problem("had not reached depot"))
-    print("db_restore of a copy:", warning(rescue.exec("db_restore", **latest), missing))
-    assert not rescue.numbers()
+    refusal = rescue.refusal("db_restore", **latest)
+    print("db_restore of a copy:", refusal)
+    assert missing in refusal and "db_start" in refusal and "can be restored from 20" in refusal
 
     shop.exec("db_start").check()
     shop.wait_until_archived(site.nodes[0])
@@ -44,11 +45,12 @@ def test_a_stop_and_a_restore_warn_of_commits_that_the_archive_lacks(make_site):
 
     shop.exec("db_start").check()
     stop_with_unsent_rows(21, 40)
-    print("db_restore in place:", warning(shop.exec("db_restore", time="latest"), missing))
+    assert missing in shop.refusal("db_restore", time="latest")
+    print("with force:", warning(shop.exec("db_restore", time="latest", force=True), missing))
     assert len(shop.numbers()) == 20
 
 
-def test_a_restore_to_latest_warns_that_a_forced_election_has_ended_the_archive(make_site):
+def test_latest_is_declined_after_a_forced_election_has_ended_the_archive(make_site):
     site = make_site(1)
     site.add_directory_store()
     shop = site.create(redundancy=1)
@@ -59,12 +61,14 @@ def test_a_restore_to_latest_warns_that_a_forced_election_has_ended_the_archive(
     assert "missing" not in str(rescue.exec("db_restore", **latest).check().warnings)
     assert len(rescue.numbers()) == 20
 
+    shop.pause_backups()
     shop.exec("db_failover", force=True).check()
     wait_for("writes", shop.takes_writes)
     shop.insert(21, 40)
     for target in (rescue, shop):
         target.exec("db_stop").check()
-        text = warning(target.exec("db_restore", **latest), "the newest commits are missing")
+        assert "forced election" in target.refusal("db_restore", **latest)
+        text = warning(target.exec("db_restore", **latest, force=True), "may be missing")
         print(f"{len(target.numbers())} of 40 rows in {target.name}: {text}")
         assert "forced election" in text
         assert target.numbers() == set(range(1, 21))

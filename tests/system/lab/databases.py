@@ -357,6 +357,11 @@ class Database:
         result = self.exec("db_backup_start", backup_volume_name=volume, level=level, **more)
         return result.check().output["id"]
 
+    def pause_backups(self):
+        """Keeps the master from making a backup by itself."""
+        schedule = {"backup_name": "paused", "backup_volume_name": "depot", "level": 0}
+        self.exec("db_backup_add_schedule", **schedule, enabled=False).check()
+
     def backups(self, **params):
         return self.exec("db_backup_list", **params).check().output
 

@@ -75,7 +75,14 @@ async fn plan_backup(database: &DatabaseHandle<'_>) -> Result<DatabaseBackupPlan
         let random = run.secrets().derive("WAL archive", &database.id).hash;
         let name = format!("{}-{random:.12}", database.name);
         let previous_backup_end_s = resolved.config.backup_end_s;
-        WalArchiveConfig { volume, name, base: state.base, previous_backup_end_s, ended: None }
+        WalArchiveConfig {
+            volume,
+            name,
+            base: state.base,
+            previous_backup_end_s,
+            ended: None,
+            is_given_up: false,
+        }
     });
     let now = run.clock().now();
     let expiry_field =

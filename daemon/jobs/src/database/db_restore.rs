@@ -35,8 +35,8 @@ params! { struct Args<'a> {
     from: Option<&'a str> = optional(Line);
     /// ConfD's types all do the same
     restore_type: Option<&'a str> = optional(Line);
-    /// also if db_stop could not reach every instance, or if the database is held and no instance
-    /// has data (default: false)
+    /// also if db_stop could not reach every instance, if `latest` lacks the newest commits, or if
+    /// the database is held and no instance has data (default: false)
     force: bool = optional(Bool);
     timeout: Option<i64> = TIMEOUT;
 }}
@@ -79,9 +79,6 @@ fn restore_target(params: &Params) -> Result<DatabaseRecoveryTarget, RpcError> {
 struct DatabaseRestorePlan {
     volume: String,
     backup: DatabaseBackupCatalogEntry,
-    /// The reason why a restore to `latest` lacks the newest commits.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    archive_end: Option<String>,
 }
 
 async fn choose_restore_node(
@@ -100,38 +97,36 @@ async fn choose_restore_node(
 }
 
 /// If the database `source` is running in this cluster, makes its primary archive its newest
-/// commits, so that the restore can include them.
-async fn archive_latest_wal(run: &Run, source: &str) -> Result<(), JobError> {
-    let Some(source) = config::database(&run.state(), source) else { return Ok(()) };
+/// commits, so that the restore can include them. Returns the reason if that fails.
+async fn archive_latest_wal(run: &Run, source: &str) -> Result<Option<String>, JobError> {
+    let Some(source) = config::database(&run.state(), source) else { return Ok(None) };
     let find_primary = async {
         let health = DatabaseHandle::new(run, &source).health().await?;
         Ok(health.database.active_wal_archive().and(health.primary()).map(|(node, _)| node))
     };
     let Some(primary) = run.memoize_across_reruns("source", find_primary).await? else {
-        return Ok(());
+        return Ok(None);
     };
     let commit = NodeOperation::ArchiveCommit((&source).into());
     match VolumeRequester::for_database(run, &source).run_command("commit", primary, commit).await {
-        Err(JobError::Failed(why)) => run.warn(format!("the newest commits may be missing: {why}")),
-        result => result?,
+        Err(JobError::Failed(why)) => Ok(Some(why)),
+        result => result.map(|()| None),
     }
-    Ok(())
 }
 
-async fn warn_about_unarchived_commits(run: &Run, source: &str) -> Result<(), JobError> {
-    let Some(database) = config::database(&run.state(), source) else { return Ok(()) };
-    let find = async {
-        Ok(DatabaseHandle::new(run, &database).health().await?.describe_unarchived_commits())
-    };
-    if let Some(why) = run.memoize_across_reruns("unarchived", find).await? {
-        let way_out = if Args::read(run.params()).db_name == source {
-            "The replaced data directory has them for 7 days"
-        } else {
-            "To get them, start that database, and restore again"
-        };
-        run.warn(format!("the newest commits of {source} may be missing: {why}. {way_out}"));
+/// The reason why the archive of `backup` may lack the newest commits of the database.
+async fn describe_missing_commits(
+    run: &Run,
+    database: &ResolvedDatabase,
+    backup: &DatabaseBackupCatalogEntry,
+) -> Result<Option<String>, JobError> {
+    if database.config.archive.as_ref().is_some_and(|own| own.name != backup.archive) {
+        return Ok(Some("the newest archive has no usable backup".to_owned()));
     }
-    Ok(())
+    let unarchived = DatabaseHandle::new(run, database).health().await?;
+    let unarchived = unarchived.describe_unarchived_commits();
+    let unarchived = unarchived.map(|why| format!("{why}, which db_start would mend"));
+    Ok(database.describe_archive_end().or(unarchived))
 }
 
 /// The backups of the database `source`. Another cluster may have stored backups under the same
@@ -175,47 +170,56 @@ fn refuse(history: &ArchiveHistory<'_>, source: &str, cause: &str) -> JobError {
     JobError::Declined(format!("{cause}: {source} can be restored {ranges}"))
 }
 
-fn choose_backup<'a>(
+/// `unsent` is the reason why the running source could not archive its newest commits.
+async fn choose_backup<'a>(
     run: &Run,
     volumes: &'a [RemoteVolumeBackups],
     source: &str,
-    own: Option<&ResolvedDatabase>,
+    unsent: Option<String>,
 ) -> Result<&'a DatabaseBackupCatalogEntry, JobError> {
+    let own = config::database(&run.state(), source);
+    let history = history_of_source(run, volumes, source, own.as_ref())?;
+    let refusal = |cause: &str| refuse(&history, source, cause);
     let target = restore_target(run.params())?;
-    let history = history_of_source(run, volumes, source, own)?;
-    let cause = match target {
-        DatabaseRecoveryTarget::Time(_) => "`time` is outside the archive",
-        _ => "the newest WAL lies beyond a gap",
+    if target != DatabaseRecoveryTarget::EndOfArchive {
+        return history.choose(target).ok_or_else(|| refusal("`time` is outside the archive"));
+    }
+    let backup = history.choose(target);
+    let backup = backup.ok_or_else(|| refusal("the newest WAL lies beyond a gap"))?;
+    // The State of a held database is older than its archives.
+    let Some(own) = own.filter(|own| !own.is_held_after_recovery()) else { return Ok(backup) };
+    let Some(why) = describe_missing_commits(run, &own, backup).await?.or(unsent) else {
+        return Ok(backup);
     };
-    history.choose(target).ok_or_else(|| refuse(&history, source, cause))
+    let loss = format!("the newest commits of {source} may be missing, because {why}");
+    // No time reaches an archive's last commit, because PostgreSQL looks for a later one.
+    if !Args::read(run.params()).force {
+        return Err(refusal(&format!("{loss}. Accept that by `force: true`, or give a time")));
+    }
+    run.warn(loss);
+    Ok(backup)
 }
 
-async fn plan_restore(run: &Run, node: u32, source: &str) -> Result<DatabaseRestorePlan, JobError> {
+async fn plan_restore(
+    run: &Run,
+    node: u32,
+    source: &str,
+    unsent: Option<String>,
+) -> Result<DatabaseRestorePlan, JobError> {
     let state = run.state();
     let id = Args::read(run.params()).backup_id;
-    let own = config::database(&state, source);
-    let is_held = own.as_ref().is_some_and(|own| own.is_held_after_recovery());
-    let archive_end = own.as_ref().and_then(|own| own.describe_archive_end());
-    let own_archive = own.as_ref().and_then(|own| own.config.archive.as_ref());
-    let target = restore_target(run.params())?;
-    let needed = own_archive.filter(|_| id.is_none()).map(|archive| &*archive.volume);
+    let own_archive = config::database(&state, source).and_then(|own| own.config.archive);
+    let needed = own_archive.as_ref().filter(|_| id.is_none()).map(|archive| &*archive.volume);
     let with_wal_of = id.is_none().then_some(source);
     let volumes = backup_lookup::list_backups_per_volume(run, node, needed, with_wal_of).await?;
     let (volume, backup) = match id {
         Some(id) => backup_lookup::find_backup(&backup_lookup::index_by_path(&volumes), id)?,
         None => {
-            let chosen = choose_backup(run, &volumes, source, own.as_ref())?;
+            let chosen = choose_backup(run, &volumes, source, unsent).await?;
             let mut all = backup_lookup::all_backups(&volumes);
             all.find(|(_, backup)| *backup == chosen).expect("it was chosen from these")
         }
     };
-    // An older archive lacks the newest commits.
-    let is_latest = target == DatabaseRecoveryTarget::EndOfArchive;
-    let is_other_archive = own_archive.is_some_and(|archive| archive.name != backup.archive);
-    if is_latest && is_other_archive && !is_held {
-        let why = "the newest archive has no usable backup: give a time or a `backup_id`";
-        return Err(JobError::Declined(why.to_owned()));
-    }
     if backup.confirmed_us.is_none() {
         return Err(JobError::Declined("this backup did not finish, and is not usable".to_owned()));
     }
@@ -239,11 +243,7 @@ async fn plan_restore(run: &Run, node: u32, source: &str) -> Result<DatabaseRest
         )
         .await?;
     }
-    Ok(DatabaseRestorePlan {
-        volume: volume.name.clone(),
-        backup: backup.clone(),
-        archive_end: archive_end.filter(|_| is_latest && !is_other_archive),
-    })
+    Ok(DatabaseRestorePlan { volume: volume.name.clone(), backup: backup.clone() })
 }
 
 async fn db_restore(run: Run) -> Result<Value, JobError> {
@@ -254,17 +254,12 @@ async fn db_restore(run: Run) -> Result<Value, JobError> {
     let source = args.from.unwrap_or(&database.name);
     let is_held = hold::prepare_restore(&database, &resolved).await?;
     let seed = run.memoize_across_reruns("node", choose_restore_node(&database, is_held)).await?;
-    if target != DatabaseRecoveryTarget::EndOfBackup {
-        archive_latest_wal(&run, source).await?;
-    }
-    if target == DatabaseRecoveryTarget::EndOfArchive {
-        warn_about_unarchived_commits(&run, source).await?;
-    }
-    let DatabaseRestorePlan { volume, backup, archive_end } =
-        run.memoize_across_reruns("plan", plan_restore(&run, seed.node, source)).await?;
-    if let Some(why) = archive_end {
-        run.warn(format!("the newest commits are missing: {why}"));
-    }
+    let unsent = match target {
+        DatabaseRecoveryTarget::EndOfBackup => None,
+        _ => archive_latest_wal(&run, source).await?,
+    };
+    let DatabaseRestorePlan { volume, backup } =
+        run.memoize_across_reruns("plan", plan_restore(&run, seed.node, source, unsent)).await?;
     if backup.has_error {
         run.warn("this backup has pages with a wrong checksum: db_backup_list shows `error`");
     }

@@ -180,8 +180,11 @@ async fn remote_volume_remove(run: Run) -> Result<Value, JobError> {
     let (name, _) = find_volume(&run.state(), run.params())?;
     run.depend_on(&path(&["databases"]));
     for (database, resolved) in config::databases(&run.state()) {
-        if resolved.config.archive.is_some_and(|archive| archive.volume == name) {
-            run.remove_config(&path(&["databases", &database, "archive"]))?;
+        if let Some(mut archive) = resolved.config.archive.filter(|it| it.volume == name) {
+            // A later restore must know that the archive lacks the commits from now on.
+            archive.ended.get_or_insert_with(|| run.clock().now().to_rfc3339());
+            archive.is_given_up = true;
+            run.set_config(&path(&["databases", &database, "archive"]), json!(archive))?;
             run.warn(format!("{database} archives its WAL no more; remove its backup schedules"));
         }
     }
