@@ -3,7 +3,7 @@
 //!
 //! An archive holds an unbroken sequence of WAL. It ends if the database's contents are replaced,
 //! if backups move to another volume, or if the disk runs short while the store is away. The next
-//! backup begins a new archive.
+//! backup begins a new archive, and the master starts one if nobody else does.
 //!
 //! State has only the archive's name. The list of backups is in the store, as pgBackRest's
 //! annotations, so that another cluster can read it.
@@ -11,7 +11,7 @@
 use crate::agent_protocol::PostgresInstanceRole;
 use crate::config::ResolvedDatabase;
 use crate::disk_space::Thresholds;
-use crate::health::Health;
+use crate::health::{Health, RunState};
 use crate::size_units::parse_size;
 use serde::{Deserialize, Serialize};
 use tiebeam_core::State;
@@ -138,6 +138,20 @@ impl Health {
         self.database.active_wal_archive()
     }
 
+    /// The last archive of a running database, if only a new backup can make its commits safe
+    /// again. A first backup that has failed is left to whoever started it.
+    pub fn wal_archive_to_renew(&self) -> Option<&WalArchiveConfig> {
+        let ResolvedDatabase { config, lacks_archive_volume, .. } = &self.database;
+        let archive = config.archive.as_ref()?;
+        let is_broken = self.database.active_wal_archive().is_none()
+            || archive.previous_backup_end_s == config.backup_end_s
+            || self.archiver_status().is_some_and(|archiver| archiver.has_gap);
+        let can_back_up = self.run_state() == RunState::Running
+            && self.primary().is_some()
+            && !lacks_archive_volume;
+        (is_broken && can_back_up && config.backup_end_s.is_some()).then_some(archive)
+    }
+
     /// Describes the segments that a stopped primary has left for the archive.
     pub fn describe_unsent_wal(&self) -> Option<String> {
         let volume = &self.database.active_wal_archive()?.volume;
@@ -165,7 +179,8 @@ impl Health {
     pub fn wal_archiving_problem(&self) -> Option<String> {
         let archive = self.database.wanted_wal_archive()?;
         let volume = &archive.volume;
-        let remedy = "no later time can be restored until you run db_backup_start";
+        let remedy = "no later time can be restored until a backup has ended well. If the master \
+                      starts none, resume a backup schedule or run db_backup_start";
         if let Some(time) = &archive.ended {
             return Some(format!(
                 "the WAL archive has a gap, because {volume} took no WAL until {time}: {remedy}"

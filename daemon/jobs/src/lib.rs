@@ -38,6 +38,7 @@ pub use catalogue::{
 pub use cluster::node_add::NODE_JOIN;
 pub use configuration::locks;
 pub use configuration::old_secrets::has_withheld_part;
+pub use database::backup_schedule_jobs::backup_schedules;
 pub use devices::failed_selector;
 pub use feeds::feed_config as feed;
 pub use files::file_put::FILE_UPLOAD;

@@ -435,6 +435,7 @@ def test_backups(shop):
     examples.run("db_backup_remove_schedule")
     [first] = database.backups()
     second = database.back_up()
+    database.pause_backups()
     examples.override("db_backup_change_expiration", backup_files=first["path"])
     with examples.stale("db_backup_change_expiration"):
         cluster.output("remote_volume_remove", remote_volume_name="depot")
@@ -448,7 +449,7 @@ def test_backups(shop):
         examples.run("db_stop")
     uses = ["databases/shop"]
     examples.act("db_backup_abort", lambda _: shop.instances(), uses=uses, outcome="DECLINED")
-    examples.override("db_restore", time="latest")
+    examples.override("db_restore", time="latest", force=True)
     shop.check("db_restore", [11, 12, 13])
     # An abort acts on the same nodes, and needs no source that answers.
     cluster.output("credential_set", name="old", user="replicator", secret=PASSWORD)

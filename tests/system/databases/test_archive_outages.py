@@ -111,6 +111,7 @@ def test_a_new_primary_that_gave_up_unarchived_wal_reports_the_gap(make_site):
     shop = site.create(nodes=site.nodes[:2])
     old, new = shop.wait_complete()
     shop.back_up()
+    shop.pause_backups()
     shop.wait_until_archived(old)
     with away(store):
         for number in range(4):
@@ -128,7 +129,7 @@ def test_a_new_primary_that_gave_up_unarchived_wal_reports_the_gap(make_site):
         shop.primary(other_than=old)
     print(shop.wait_for_problem("the WAL archive has a gap"))
     assert shop.numbers() == set(range(4))
-    shop.back_up()
+    shop.exec("db_backup_remove_schedule", backup_name="paused").check()
     shop.wait("a whole archive", lambda info: "archive" not in info["info"])
 
 
@@ -203,6 +204,7 @@ def test_a_restore_makes_a_standby_forget_the_position_of_the_old_archive(make_s
     shop.back_up()
     position = shop.folder(standby) / "first-unarchived"
     wait_for("the position", position.exists)
+    shop.pause_backups()
     shop.exec("db_stop").check()
     shop.exec("db_restore", time="latest").check()
     wait_for("no position", lambda: not position.exists())

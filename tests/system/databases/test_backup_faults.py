@@ -81,6 +81,7 @@ def test_a_failed_first_backup_is_a_problem_and_latest_is_declined(make_site):
     site.add_directory_store()
     shop = site.create(redundancy=1)
     shop.back_up()
+    shop.pause_backups()
     site.add_directory_store("other")
     # pgBackRest refuses to back up a link that leaves the data directory.
     (shop.folder(site.nodes[0]) / "data/base/link").symlink_to("/nonexistent")

@@ -96,6 +96,8 @@ class ByHand:
 
 
 def time_round(shop, node, replays):
+    if not shop.info()["config"].get("backups"):
+        shop.pause_backups()
     # Each backup follows a restore, so it also begins a new archive.
     backup = seconds(shop.back_up)
     target = {"time": "latest"} if replays else {"backup_id": shop.backups()[-1]["id"]}

@@ -55,6 +55,7 @@ def test_levels_expiry_and_deletion(site, store):
     newest = shop.back_up(level=1)
     assert [one["id"] for one in shop.backups()] == [newer, newest]
     assert not min(segments).exists()
+    shop.pause_backups()
     shop.exec("db_stop").check()
     shop.exec("db_restore", backup_id=newest).check()
     assert shop.numbers() == set(range(1, 11))

@@ -97,6 +97,7 @@ def test_the_server_of_a_restore_starts_no_subscription_cron_job_or_archiver(pub
     shop.superuser("create extension pg_cron")
     subscribe(shop, publisher)
     shop.back_up()
+    shop.pause_backups()
     for worker in ("pg_cron", "logical replication", "archiver"):
         wait_for(worker, lambda title=worker: shop.titled(node, title))
     shop.switch_wal(30)

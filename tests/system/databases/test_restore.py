@@ -50,6 +50,7 @@ def test_a_dropped_table_comes_back_to_the_second_across_a_failover(make_site, b
     print(f"{old.name} died with {len(unarchived)} unarchived segments; {new.name} took over")
     print(f"restored to {wanted}: {len(copy.numbers())} rows; until {restored['until']}")
 
+    shop.pause_backups()
     shop.exec("db_stop").check()
     refusal = shop.refusal("db_restore", time="2020-01-01T00:00:00Z")
     assert "`time` is outside the archive: shop can be restored from 20" in refusal

@@ -126,6 +126,7 @@ def test_a_damaged_backup_warns_and_the_last_good_one_stays_with_its_wal(single)
     listed = [(backup["id"] == good, backup["error"]) for backup in database.backups()]
     assert listed == [(True, False), (False, True), (False, True)]
 
+    database.pause_backups()
     restore(database, time="latest").check()
     assert len(database.numbers()) == 5000 and database.sql("select n from later") == [(1,)]
     assert not database.exec("db_backup_start", backup_volume_name="depot", level=0).warnings

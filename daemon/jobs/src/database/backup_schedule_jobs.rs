@@ -132,7 +132,7 @@ pub(super) fn schedule_path(database: &str, backup_name: &str) -> ConfigPath {
 }
 
 /// A database's schedules, by their `backup_name`.
-pub(super) fn backup_schedules(state: &State, database: &str) -> BTreeMap<String, ScheduleConfig> {
+pub fn backup_schedules(state: &State, database: &str) -> BTreeMap<String, ScheduleConfig> {
     let prefix = schedule_name(database, "");
     let own =
         |(name, schedule): (String, _)| Some((name.strip_prefix(&prefix)?.to_owned(), schedule));

@@ -74,11 +74,7 @@ impl DatabaseSeedNode {
             let base = new_base(health)?;
             Ok(health.status(self.node).is_some_and(|status| status.data_base == base))
         };
-        database.wait_until("taken its new data", has_new_data).await?;
-        if health.database.config.archive.is_some() {
-            database.run.warn("the new data has no WAL archive until you run db_backup_start");
-        }
-        Ok(())
+        database.wait_until("taken its new data", has_new_data).await.map(drop)
     }
 }
 

@@ -28,6 +28,8 @@ params! { struct Args<'a> {
     expire: Option<&'a str> = EXPIRE.with_alternative_params(&["expire_time"]);
     /// the same as `expire`
     expire_time: Option<&'a str> = optional(IntOrLine);
+    /// remove no backup that has expired (default: false)
+    keep_expired: bool = optional(Bool);
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -89,7 +91,8 @@ async fn plan_backup(database: &DatabaseHandle<'_>) -> Result<DatabaseBackupPlan
         if Args::read(run.params()).expire.is_some() { Args::expire } else { Args::expire_time };
     // A wrong clock must cause no deletion. Nor must a drill, whose new archive does not overlap
     // that of its original yet.
-    let keeps_expired = run.clock().suspect_offset_us().is_some()
+    let keeps_expired = Args::read(run.params()).keep_expired
+        || run.clock().suspect_offset_us().is_some()
         || is_new_archive && !backed_up_since_recovery(&run.state(), resolved);
     let options = DatabaseBackupOptions {
         instance: resolved.into(),
@@ -156,7 +159,9 @@ async fn start_wal_archiving(
             archive.volume, old.volume
         ));
     }
-    db_set::run_db_set_job(database, "archive", json!({"set": {"archive": archive}})).await?;
+    // An archive that begins after a stop would hide the last one from `latest`.
+    let change = json!({"set": {"archive": archive}, "expect": {"running": true}});
+    db_set::run_db_set_job(database, "archive", change).await?;
     rolling_restart::wait_for_config_reload(database).await.map(drop).map_err(declined_to_failed)
 }
 
@@ -182,7 +187,11 @@ async fn db_backup_start(run: Run) -> Result<Value, JobError> {
     let files = backup.damaged_files.clone();
     let damage = backup.has_error.then_some(BackupDamage { end_s: ended_s, files });
     damage.iter().for_each(|damage| run.warn(damage.describe()));
-    let ended = json!({"set": {"backup_end_s": ended_s, "backup_damage": damage}});
+    let mut ended = json!({"set": {"backup_end_s": ended_s, "backup_damage": damage}});
+    if backup.level == 0 {
+        let lifetime_s = |expires_s: i64| u32::try_from((expires_s - backup.started_s).max(1)).ok();
+        ended["set"]["backup_lifetime_s"] = json!(backup.expires_s.and_then(lifetime_s));
+    }
     db_set::run_db_set_job(&database, "ended", ended).await?;
     Ok(json!({"id": backup_lookup::backup_id(volume_id, &backup)}))
 }

@@ -73,7 +73,7 @@ impl RestartRequest {
         if self.leaves_gap && prefer == Some(primary) {
             run.warn(format!(
                 "the WAL archive of {} may have a gap, because {} had removed unarchived WAL for \
-                 lack of space: run db_backup_start when the store is back",
+                 lack of space",
                 database.name,
                 database.node_name(primary)
             ));

@@ -2,9 +2,9 @@
 //! and proposes each step of a failover. A step is proposed directly as a raft log entry. It does
 //! not run as a job, because a job might have to wait for another job's lock.
 //!
-//! The loop also finds two kinds of job. One replaces a dead node with one of the database's spare
-//! (reserve) nodes. The other stops WAL archiving when unarchived WAL fills the disk, or the
-//! archive volume is gone.
+//! The loop also finds three kinds of job. One replaces a dead node with one of the database's
+//! spare (reserve) nodes. One stops WAL archiving when unarchived WAL fills the disk, or the
+//! archive volume is gone. The third is the backup that begins the next archive.
 
 use super::agents::wait_for_database_change;
 use crate::engine::Engine;
@@ -96,6 +96,7 @@ async fn run_failover_for_term(engine: &Arc<Engine>) {
             if let Some(archive) = health.wal_archive_to_abandon() {
                 due_jobs.push(archive_end_job(engine, &health, archive));
             }
+            due_jobs.extend(super::archive_renewal::due_backup(&state, &health));
             let dead_node = controller.offline_node_to_replace(&health, now_ms);
             due_jobs.extend(dead_node.map(|node| replacement_job(engine, &name, node)));
         }

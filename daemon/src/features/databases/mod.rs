@@ -1,6 +1,7 @@
 //! PostgreSQL: this node's agents, and the master's failover loop.
 
 pub mod agents;
+mod archive_renewal;
 pub mod certificate;
 pub mod child_process;
 pub mod failover;

@@ -30,7 +30,7 @@ pub(super) fn cluster_problems(engine: &Engine, state: &State) -> Vec<Problem> {
 }
 
 /// A job that creates, restores or deletes a database takes its instances down on purpose.
-fn has_job_on_directories(state: &State, name: &str) -> bool {
+pub(super) fn has_job_on_directories(state: &State, name: &str) -> bool {
     state.locks_held.conflicts_with_any(&[PathLock::write(directories_lock_path(name))])
 }
 
