@@ -85,12 +85,25 @@ def test_a_schedule_makes_backups_and_goes_with_its_database(site, store):
     assert list(store.glob("tiebeam-backups/backup/books-*/*F"))
 
 
+@pytest.mark.long
+def test_a_stored_schedule_with_a_bare_expiry_keeps_its_backups(site, store):
+    kept = site.create("kept", nodes=site.nodes[:1], redundancy=1)
+    params = {"db_name": "kept", "backup_volume_name": "depot", "level": 0, "expire": 14}
+    schedule = {"name": "bare", "cron": "* * * * *", "job": "db_backup_start", "params": params}
+    site.cluster.output("schedule_add", schedule)
+    kept.wait("a backup", lambda info: info["last_backup"], limit=150)
+    site.cluster.output("schedule_remove", name="bare")
+    assert kept.backups()[0]["expire"] == ""
+
+
 def test_bad_input_names_its_field(site, store):
     wrong = site.create("wrong")
     backup = {"backup_volume_name": "depot", "level": 0}
     cases = [
         ("db_backup_start", backup | {"level": 10}, "`level`"),
         ("db_backup_start", backup | {"expire": "soon"}, "`expire`"),
+        ("db_backup_start", backup | {"expire": 14}, "write 14d"),
+        ("db_backup_add_schedule", backup | {"backup_name": "x", "expire": 14}, "write 14d"),
         ("db_backup_start", backup | {"backup_volume_name": "dopet"}, "depot"),
         ("db_backups_delete", {"backup_list": ["7"]}, "db_backup_list has the ids"),
         ("db_restore", {"time": "14:02"}, "a time with its zone"),

@@ -109,14 +109,45 @@ pub(super) fn parse_expiry_s(
     })
 }
 
+const EXPIRY_PARAMS: [Param; 2] = [EXPIRE, super::db_backup_start::Args::expire_time];
+
+pub(super) fn check_expiry_syntax(params: &Params) -> Result<(), RpcError> {
+    EXPIRY_PARAMS.into_iter().try_for_each(|it| parse_expiry_s(params, it, Time(0)).map(drop))
+}
+
+/// A number without a unit is seconds, as in ConfD. Whoever writes `14` or `1w 3` means days.
+pub(super) fn check_expiry_unit(params: &Params) -> Result<(), RpcError> {
+    for Param { name, .. } in EXPIRY_PARAMS {
+        let text = params.get(name).and_then(Value::as_str).unwrap_or_default();
+        let number = text.rsplit(char::is_alphabetic).next().unwrap_or_default().trim();
+        if number.parse().is_ok_and(|seconds: u32| seconds < 86_400) {
+            let error = RpcError::invalid(name, format!("{number} has no unit"));
+            return Err(error.hint(format!("write {number}d for days, or {number}s for seconds")));
+        }
+    }
+    Ok(())
+}
+
 pub(super) fn check_expiry_params(params: &Params) -> Result<(), RpcError> {
-    parse_expiry_s(params, EXPIRE, Time(0))?;
-    parse_expiry_s(params, super::db_backup_start::Args::expire_time, Time(0)).map(drop)
+    check_expiry_syntax(params).and_then(|()| check_expiry_unit(params))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_small_number_needs_its_unit() {
+        let is_taken = |text: &str| {
+            check_expiry_params(&Params::from_iter([("expire".to_owned(), text.into())])).is_ok()
+        };
+        for text in ["", "14d", "60s", "86400", "1800000000", "2027-01-15T09:00:00+01:00"] {
+            assert!(is_taken(text), "{text}");
+        }
+        for text in ["14", " 86399 ", "1w 3"] {
+            assert!(!is_taken(text), "{text}");
+        }
+    }
 
     #[test]
     fn an_expiry_is_a_duration_or_a_time() {

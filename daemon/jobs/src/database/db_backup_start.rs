@@ -19,6 +19,8 @@ use tiebeam_databases::backup_upgrade_node_requests::{
 };
 use tiebeam_databases::config::{BackupDamage, ResolvedDatabase};
 use tiebeam_databases::wal_archive_state::{WalArchiveConfig, backed_up_since_recovery};
+use tiebeam_proto::record::Mode;
+use tiebeam_proto::time::Time;
 
 params! { struct Args<'a> {
     db_name: &'a str = DB_NAME;
@@ -43,7 +45,7 @@ pub(crate) static JOB: Job = Job {
         examples: &[
             r#"{"db_name": "shop", "backup_volume_name": "depot", "level": 0, "expire": "2w"}"#,
         ],
-        precheck: backup_params::check_expiry_params,
+        precheck: backup_params::check_expiry_syntax,
         state_check: |state, _, params| {
             database_lookup::find_database(state, params)?;
             resolve_backup_volume(state, params).map(drop)
@@ -62,6 +64,20 @@ pub(super) struct DatabaseBackupPlan {
     pub options: DatabaseBackupOptions,
     archive: WalArchiveConfig,
     is_new_archive: bool,
+}
+
+/// A stored schedule with a doubtful expiry must go on, so its backups stay for ever.
+fn expiry_s(run: &Run, now: Time) -> Result<Option<i64>, JobError> {
+    let params = run.params();
+    if let Err(error) = backup_params::check_expiry_unit(params) {
+        if run.environment().own_job().is_none_or(|job| job.record.mode != Mode::Scheduled) {
+            return Err(JobError::Declined(error.with_hint()));
+        }
+        run.warn(format!("this backup never expires: {}", error.with_hint()));
+        return Ok(None);
+    }
+    let field = if Args::read(params).expire.is_some() { Args::expire } else { Args::expire_time };
+    Ok(backup_params::parse_expiry_s(params, field, now)?)
 }
 
 async fn plan_backup(database: &DatabaseHandle<'_>) -> Result<DatabaseBackupPlan, JobError> {
@@ -87,8 +103,6 @@ async fn plan_backup(database: &DatabaseHandle<'_>) -> Result<DatabaseBackupPlan
         }
     });
     let now = run.clock().now();
-    let expiry_field =
-        if Args::read(run.params()).expire.is_some() { Args::expire } else { Args::expire_time };
     // A wrong clock must cause no deletion. Nor must a drill, whose new archive does not overlap
     // that of its original yet.
     let keeps_expired = Args::read(run.params()).keep_expired
@@ -102,7 +116,7 @@ async fn plan_backup(database: &DatabaseHandle<'_>) -> Result<DatabaseBackupPlan
         epoch: state.epoch,
         bid: parse_job_id(&run.job_id()).map_or(0, |(_, sequence)| sequence),
         level: Args::read(run.params()).level.and_then(|level| level.try_into().ok()).unwrap_or(0),
-        expires_s: backup_params::parse_expiry_s(run.params(), expiry_field, now)?,
+        expires_s: expiry_s(run, now)?,
         // At the time 0, no backup counts as expired.
         now_s: if keeps_expired { 0 } else { now.0 / 1_000_000 },
         lineage: Lineage {
