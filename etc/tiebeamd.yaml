@@ -172,7 +172,7 @@
 
   # The same limit as a percentage of the file system. The larger of the two applies.
   # (changes live; TIEBEAMD_DISK_FREE_PERCENT_MIN)
-#  free_percent_min: 5
+#  free_percent_min: 0
 
   # Size of the file `reserve` in the data directory, or 0 for none. When free space
   # falls below half this size, the reserve is released to finish work and truncate the

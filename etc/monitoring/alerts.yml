@@ -173,7 +173,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Changes are refused below 1 GiB or 5 % of free space.
+          summary: Changes are refused below 1 GiB of free space.
       - alert: TiebeamReserveReleased
         expr: >-
           tiebeam_disk_reserve_bytes == 0

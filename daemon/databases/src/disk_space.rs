@@ -98,14 +98,12 @@ impl Thresholds {
     }
 
     /// The free space below which WAL that waits for its store is given up.
-    ///
-    /// The daemon's limit can be 100 GiB, so a disk may be near it or below it for other reasons.
-    /// Such WAL then goes only if it has taken half of the room above that limit.
+    /// It stays longer if the disk would be below the daemon's limit anyway.
     fn unarchived_wal_goal(&self, free_bytes: u64, waiting_bytes: u64) -> u64 {
         if free_bytes + waiting_bytes < self.daemon {
             return self.unarchived_wal;
         }
-        self.wal_for_daemon.min(self.daemon + waiting_bytes).max(self.unarchived_wal)
+        self.wal_for_daemon
     }
 
     /// Whether to end an archive whose store takes no WAL. A gap is not worth it if the primary
@@ -306,7 +304,7 @@ mod tests {
     use super::*;
 
     const SHARED: Thresholds = Thresholds::above_daemon(1024 * MIB);
-    /// The daemon's default on a disk of 2 TB.
+    /// A `disk.free_percent_min` of 5 on a disk of 2 TB.
     const LARGE: Thresholds = Thresholds::above_daemon(100_000 * MIB);
 
     #[test]
@@ -341,7 +339,8 @@ mod tests {
             (OWN_DISK, 120, 16, true),
             (SHARED, 1350, 5000, false),
             (SHARED, 1340, 5000, true),
-            (SHARED, 1300, 16, false),
+            (SHARED, 1300, 16, true),
+            (SHARED, 1000, 16, false),
             (SHARED, 1030, 16, true),
             (LARGE, 50_000, 20_000, false),
             (LARGE, 90_000, 20_000, true),

@@ -116,6 +116,13 @@ impl DiskSpaceMonitor {
         self.enough.load(Ordering::Relaxed)
     }
 
+    /// Whether less than 5 % is free. Whoever has lowered the limit knows that the disk is short.
+    pub fn is_running_short(&self, disk: &FreeDiskSpaceSettings) -> bool {
+        let (free, total) = self.free_and_total();
+        let usual = FreeDiskSpaceSettings::default().free_bytes_min;
+        free < total / 20 && disk.free_bytes_min.0 >= usual.0
+    }
+
     /// Whether the disk is so full that the reserve file has been released. While this is true, no
     /// new work that creates a record may be accepted.
     pub fn is_exhausted(&self) -> bool {
@@ -178,6 +185,18 @@ mod tests {
         let free_bytes_min = ByteSize(20 * MIB);
         let reserve_bytes = ByteSize(reserve_bytes);
         FreeDiskSpaceSettings { free_bytes_min, free_percent_min: 1, reserve_bytes }
+    }
+
+    #[test]
+    fn a_large_disk_with_little_room_is_reported_and_refuses_nothing() {
+        let folder = ScratchFolder::new();
+        let space = DiskSpaceMonitor::new(folder.path());
+        let usual = FreeDiskSpaceSettings { reserve_bytes: ByteSize(0), ..Default::default() };
+        for (free_gib, expected) in [(101, (true, false)), (99, (true, true)), (0, (false, true))] {
+            space.update_from_free_space(free_gib << 30, 2000 << 30, &usual);
+            assert_eq!((space.has_enough_space(), space.is_running_short(&usual)), expected);
+            assert!(!space.is_running_short(&disk(0)));
+        }
     }
 
     #[test]

@@ -64,6 +64,7 @@ def test_changes_and_writes_go_on_while_the_store_is_away_until_the_archive_ends
             f"{len(shop.numbers())} writes, none refused; at least {min(room)} MiB stayed free"
         )
         assert not refused
+        shop.checkpoint(node)
         wait_for("the waiting WAL goes", lambda: first not in shop.segments(node))
         assert ENDED in change_and_write() and not refusals[-1]
     assert min(room) >= DAEMON_LIMIT
@@ -96,6 +97,7 @@ def test_below_the_daemons_limit_an_archive_lasts_until_the_database_needs_its_r
         time.sleep(3)
         assert ENDED not in shop.info()["info"] and first in shop.segments(node)
         shop.insert(2, 2)
+        assert shop.exec("db_backup_start", backup_volume_name="depot", level=0).name == "FAILED"
 
         leave_free(disk, 300)
         shop.wait_for_problem(ENDED)

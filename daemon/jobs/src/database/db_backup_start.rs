@@ -50,6 +50,8 @@ pub(crate) static JOB: Job = Job {
             database_lookup::find_database(state, params)?;
             resolve_backup_volume(state, params).map(drop)
         },
+        // It writes to its store, and data on a disk that runs short needs a backup most.
+        runs_on_full_disk: true,
         ..backup_params::ACT
     },
     run: |run| Box::pin(db_backup_start(run)),

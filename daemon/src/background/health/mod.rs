@@ -205,13 +205,7 @@ pub fn local_problems(engine: &Engine) -> Vec<Problem> {
         let text = "config/cluster.yaml cannot be written, and is out of date: see the log";
         add(Problem::new("cluster_yaml", text.to_owned()));
     }
-    if engine.space.is_exhausted() {
-        let text = "the disk is full: the reserve is given back, only volatile reads go";
-        add(Problem::new("disk_full", text.to_owned()));
-    } else if !engine.space.has_enough_space() {
-        let text = "the disk is nearly full: new jobs that change something are refused";
-        add(Problem::new("disk_full", text.to_owned()));
-    }
+    disk_problem(engine, &mut add);
     if engine.history_thread.metrics().index_out_of_use.load(Relaxed) {
         let text = "the hot index is out of use: the newest jobs are not found here";
         add(Problem::new("hot_index", text.to_owned()));
@@ -251,6 +245,19 @@ pub fn local_problems(engine: &Engine) -> Vec<Problem> {
         }
     }
     problems
+}
+
+fn disk_problem(engine: &Engine, add: &mut impl FnMut(Problem)) {
+    if engine.space.is_exhausted() {
+        let text = "the disk is full: the reserve is given back, only volatile reads go";
+        add(Problem::new("disk_full", text.to_owned()));
+    } else if !engine.space.has_enough_space() {
+        let text = "the disk is nearly full: new jobs that change something are refused";
+        add(Problem::new("disk_full", text.to_owned()));
+    } else if engine.space.is_running_short(&engine.settings.load().disk) {
+        let text = "less than 5 % of the disk is free: make room, or lower disk.free_bytes_min";
+        add(Problem::new("disk_short", text.to_owned()));
+    }
 }
 
 fn settings_problem(engine: &Engine, add: &mut impl FnMut(Problem)) {

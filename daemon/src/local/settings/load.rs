@@ -166,7 +166,6 @@ impl NodeSettings {
                 // With a server's limits, a workstation with gigabytes free would refuse jobs.
                 if !has_section(&text, "disk") {
                     settings.disk.free_bytes_min.0 = 16 << 20;
-                    settings.disk.free_percent_min = 0;
                     settings.disk.reserve_bytes.0 = 0;
                 }
                 continue;

@@ -360,7 +360,7 @@ impl Default for FreeDiskSpaceSettings {
     fn default() -> FreeDiskSpaceSettings {
         FreeDiskSpaceSettings {
             free_bytes_min: ByteSize(1 << 30),
-            free_percent_min: 5,
+            free_percent_min: 0,
             reserve_bytes: ByteSize(64 << 20),
         }
     }
