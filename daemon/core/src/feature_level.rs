@@ -119,6 +119,9 @@ pub const FREEZES: u32 = 23;
 pub const SECRET_ANSWERS: u32 = 24;
 /// From this feature level on, every node checks the formats of a schema that asks for that.
 pub const SCHEMA_FORMATS: u32 = 24;
+/// From this feature level on, a new database knows letters beyond ASCII, and `db_configure` ends
+/// an override by `ALTER SYSTEM`.
+pub const DATABASE_DEFAULTS: u32 = 24;
 
 /// The level of the previous release. Below it a master runs only what an upgrade or a running
 /// service needs, so no other job compares the cluster's level with one up to here.

@@ -90,6 +90,9 @@ pub struct DatabaseConfig {
     /// The locale of a new data directory. `None` means `C`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub locale: Option<String>,
+    /// Without a `locale`, the one that says which characters are letters. `None` means `C`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ctype: Option<String>,
     /// The rules of `pg_hba.conf`. Without any, every role may connect with TLS and SCRAM.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub access: Option<Vec<String>>,

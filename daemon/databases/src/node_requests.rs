@@ -189,6 +189,8 @@ pub struct InitOptions {
     pub parameters: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub locale: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ctype: Option<String>,
 }
 
 impl InitOptions {
@@ -203,6 +205,7 @@ impl InitOptions {
             admin_password: None,
             parameters: database.tuning_parameters(),
             locale: database.config.locale.clone(),
+            ctype: database.config.ctype.clone().filter(|_| database.config.locale.is_none()),
         }
     }
 }

@@ -31,7 +31,7 @@ const SINGLE_USER_OPTIONS: [&str; 14] = [
 pub(crate) fn initdb(
     programs: &PostgresBinDirectory,
     data: &Path,
-    locale: Option<&str>,
+    [locale, ctype]: [Option<&str>; 2],
     superuser: &str,
 ) -> Result<(), String> {
     let mut initdb = programs.command("initdb");
@@ -39,6 +39,7 @@ pub(crate) fn initdb(
     // The sort order of the `C` locale does not depend on the C library's version, so a library
     // upgrade cannot corrupt an index.
     initdb.arg(format!("--locale={}", locale.unwrap_or("C")));
+    initdb.args(ctype.map(|ctype| format!("--lc-ctype={ctype}")));
     initdb.args(["--data-checksums", "--encoding=UTF8", "--lc-messages=C", "--no-instructions"]);
     run_checked_for_stdout(&mut initdb, "").map(drop).map_err(|error| format!("initdb: {error}"))
 }
@@ -99,7 +100,12 @@ pub(crate) fn create_initial_data_directory(
         options.database
     );
     directory.build_staged_data_directory(&options.job, |new| {
-        initdb(programs, new, options.locale.as_deref(), SUPERUSER_ROLE)?;
+        initdb(
+            programs,
+            new,
+            [options.locale.as_deref(), options.ctype.as_deref()],
+            SUPERUSER_ROLE,
+        )?;
         let mut server = single_user_command(programs, new, options)?;
         let ran = run_checked_for_stdout(server.arg("postgres"), &statements);
         ran.map(drop).map_err(|error| format!("postgres: {error}"))

@@ -113,7 +113,7 @@ impl<'a> PostgresMajorUpgrade<'a> {
         let imported_role = import::bootstrap_role(&self.root.join("data"));
         let role = imported_role.as_deref().unwrap_or(SUPERUSER_ROLE);
         // `pg_upgrade` gives the new data the locale of the old.
-        initdb(&self.new_programs, new, None, role)?;
+        initdb(&self.new_programs, new, [None; 2], role)?;
         imported_role.iter().try_for_each(|role| import::note_bootstrap_role(new, role))?;
         // Create a private directory for the temporary servers' unix sockets. Only the database's
         // system user can enter it, so connections through those sockets need no password.

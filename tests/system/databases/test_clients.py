@@ -110,16 +110,21 @@ def test_a_standby_is_copied_without_a_replication_slot_and_md5_warns(create, si
 
 
 @pytest.mark.long
-def test_a_locale_changes_the_case_of_letters_beyond_ascii(create, site):
-    options = {"nodes": site.nodes[:1], "redundancy": 1}
-    database = create("french", locale="C.utf8", **options)
-    query = "select upper('é'), 'Ä' ilike 'ä'"
-    assert database.sql(query) == [("É", True)]
+@pytest.mark.parametrize(
+    ("locale", "expected"),
+    [({}, ("É", True, "C")), ({"locale": "C"}, ("é", False, "C"))],
+    ids=["default", "C"],
+)
+def test_letters_beyond_ascii_have_a_case_also_after_a_reset(create, site, locale, expected):
+    name = f"french{len(locale)}"
+    database = create(name, nodes=site.nodes[:1], redundancy=1, **locale)
+    query = "select upper('é'), 'Ä' ilike 'ä', datcollate from pg_database where oid = 1"
+    assert database.sql(query) == [expected]
     database.exec("db_stop").check()
     database.exec("db_reset").check()
     database.exec("db_start").check()
-    assert database.sql(query) == [("É", True)]
-    params = {"data_volume_name": "french", "nodes": [11], "num_active_nodes": 1}
+    assert database.sql(query) == [expected]
+    params = {"data_volume_name": name, "nodes": [11], "num_active_nodes": 1}
     result = site.cluster.exec("db_create", params, db_name="x", mem_size="64 MiB", locale="xx_YY")
     assert result.name == "DECLINED"
     assert "n11: the `locale` xx_YY is not installed" in result.description

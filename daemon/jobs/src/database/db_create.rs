@@ -40,7 +40,8 @@ params! { struct Args<'a> {
     port: Option<i64> = optional(Int).with_range(1024, 65535);
     /// PostgreSQL's parameters, as name=value
     params: Option<Strings<'a>> = optional(Lines);
-    /// the locale for sorting and for case, such as C.utf8 (default: C)
+    /// the locale for sorting and for case, such as de_DE.utf8 (default: the order of C, and the
+    /// letters of C.utf8)
     locale: Option<&'a str> = optional(Line);
     /// admin's password (default: a new one)
     password: Option<&'a str> = optional(Line).with_secrecy(Redaction::Password);

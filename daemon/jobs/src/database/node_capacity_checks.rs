@@ -78,7 +78,7 @@ pub(super) async fn check_locale(
     {
         return Err(requester.decline(node, format!("{error}: install it there, or change {name}")));
     }
-    let Some(locale) = &config.locale else { return Ok(()) };
+    let Some(locale) = config.locale.as_ref().or(config.ctype.as_ref()) else { return Ok(()) };
     if refusals([("lc_time".to_owned(), locale.clone())].into()).await?.is_empty() {
         return Ok(());
     }
