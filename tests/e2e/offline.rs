@@ -204,7 +204,7 @@ fn restore_without_secrets_creates_a_new_ca() {
     let value = set_config(&node, "app/n", 1);
     let file = node.folder.join("backup.tar");
     let to = file.to_str().expect("a path in UTF-8");
-    let made = run_offline("backup", &node.data, &["--to", to]).ok();
+    let made = run_offline("backup", &node.data, &["--to", to, "--without-secrets"]).ok();
     assert!(made.contains("no key is in it"), "{made}");
     let again = run_offline("backup", &node.data, &["--to", to]);
     assert!(again.code != 0 && again.err.contains("never overwrites"), "{}", again.err);

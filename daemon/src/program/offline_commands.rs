@@ -73,8 +73,12 @@ pub struct NodeBackupArgs {
     /// File whose first line is a passphrase; includes the keys, encrypted with it
     #[arg(long, value_name = "FILE")]
     passphrase_file: Option<PathBuf>,
-    /// Include the files of all buckets (default: only their list, and the plug-ins)
-    #[arg(long)]
+    /// Accept a backup without the keys, from which no secret can be restored
+    #[arg(long, conflicts_with = "passphrase_file")]
+    without_secrets: bool,
+    /// Include the files of all buckets; with false, only their list and the plug-ins
+    #[arg(long, value_name = "BOOL", action = clap::ArgAction::Set, default_value_t = true)]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     files: bool,
 }
 
@@ -194,7 +198,7 @@ pub fn backup_main(args: NodeBackupArgs) -> ExitCode {
 
 fn run_backup(args: NodeBackupArgs) -> Result<(), Error> {
     hardening::harden_process()?;
-    let NodeBackupArgs { data, to, passphrase_file, files } = args;
+    let NodeBackupArgs { data, to, passphrase_file, without_secrets, files } = args;
     let options = ClusterBackupOptions {
         data: absolute_path(&data)?,
         to,
@@ -203,7 +207,20 @@ fn run_backup(args: NodeBackupArgs) -> Result<(), Error> {
     };
     let created = backup::create_backup(&options)?;
     let manifest = &created.manifest;
-    if let Err(error) = crate::local::last_backup::write(&options.data, manifest.made) {
+    let mut gaps = Vec::new();
+    if !manifest.keys && !without_secrets {
+        gaps.push("the secrets: give --passphrase-file, or --without-secrets".to_owned());
+    }
+    if files && !created.missing_files.is_empty() {
+        gaps.push(format!(
+            "{:.1000}, of which this node has no intact copy: back up another node, upload or \
+             delete each, or give --files=false",
+            created.missing_files.join(", ")
+        ));
+    }
+    if gaps.is_empty()
+        && let Err(error) = crate::local::last_backup::write(&options.data, manifest.made)
+    {
         let why = tiebeam_proto::report::chain(&error);
         eprintln!(
             "warning: the backup is complete, but status and metrics will not show it: {why}"
@@ -220,7 +237,7 @@ fn run_backup(args: NodeBackupArgs) -> Result<(), Error> {
         false => println!("no key is in it: restore it with --without-secrets only"),
     }
     if created.files_left_out > 0 {
-        println!("files of buckets that are left out: {}; see --files", created.files_left_out);
+        println!("files of buckets that are left out: {}", created.files_left_out);
     }
     if created.left_out > 0 {
         println!(
@@ -242,6 +259,10 @@ fn run_backup(args: NodeBackupArgs) -> Result<(), Error> {
              node that `tiebeam status` shows as online",
             created.newest
         );
+    }
+    if !gaps.is_empty() {
+        let gaps = gaps.join(". It also lacks ");
+        return Err(format!("{} is written, but it lacks {gaps}", options.to.display()).into());
     }
     Ok(())
 }

@@ -227,6 +227,29 @@ def test_a_full_disk_refuses_the_upload_and_keeps_nothing(make_cluster, tmp_path
         small.stop()
 
 
+def test_a_backup_that_lacks_a_file_is_written_and_fails(make_cluster, tiebeamd, tmp_path):
+    cluster = make_cluster(settings=file_settings)
+    node, lost = cluster.nodes[0], b"lost" * 1000
+    add_bucket(cluster, "b")
+    put(cluster, node, "b/kept", b"kept")
+    put(cluster, node, "b/lost", lost)
+    node.stop()
+    for copy in node.data.rglob("*"):
+        if copy.is_file() and copy.stat().st_size == len(lost):
+            copy.unlink()
+    passphrase = ["--passphrase-file", cluster.password_file]
+    backup = ["backup", "--data", node.data, *passphrase, "--to"]
+    ended = tiebeamd(*backup, tmp_path / "backup", check=False)
+    assert ended.returncode == 1 and "lacks b/lost," in ended.stderr
+    assert not (node.data / "last-backup").exists()
+    tiebeamd(*backup, tmp_path / "accepted", "--files=false")
+    shutil.rmtree(node.data)
+    shutil.rmtree(node.settings["files.folder"])
+    node.create("restore", "--from", tmp_path / "backup", *passphrase)
+    node.start()
+    assert request(cluster, node, "GET", "b/kept").content == b"kept"
+
+
 @pytest.mark.parametrize("with_files", [True, pytest.param(False, marks=pytest.mark.long)])
 def test_backup_and_restore(make_cluster, tmp_path, with_files):
     cluster = make_cluster(settings=file_settings)
@@ -237,9 +260,9 @@ def test_backup_and_restore(make_cluster, tmp_path, with_files):
     assert request(cluster, node, "PUT", "plugins/p.tar", ADMIN, content=b"archive").is_success
     passphrase = ["--passphrase-file", cluster.password_file]
     argv = [program("tiebeamd"), "backup", "--data", node.data, "--to", tmp_path / "backup"]
-    argv += passphrase + ["--files"] * with_files
+    argv += passphrase + ["--files=false"] * (not with_files)
     printed = subprocess.run(argv, check=True, capture_output=True, text=True).stdout
-    assert ("left out: 2; see --files" in printed) != with_files
+    assert ("left out: 2" in printed) != with_files
     node.stop()
     shutil.rmtree(node.data)
     shutil.rmtree(node.settings["files.folder"])

@@ -11,8 +11,9 @@ def test_only_a_complete_backup_moves_the_time(make_cluster, tmp_path):
     cluster = make_cluster(1)
     node = cluster.nodes[0]
 
-    def back_up(name):
+    def back_up(name, options=("--without-secrets",)):
         argv = [program("tiebeamd"), "backup", "--data", node.data, "--to", tmp_path / name]
+        argv += options
         return subprocess.run(argv, capture_output=True, timeout=PATIENCE, check=False).returncode
 
     def last():
@@ -21,6 +22,8 @@ def test_only_a_complete_backup_moves_the_time(make_cluster, tmp_path):
     def metric():
         return metrics(cluster, node)["cluster_backup_end_seconds"]
 
+    assert (last(), metric()) == (None, 0)
+    assert back_up("plain.tar", []) == 1 and (tmp_path / "plain.tar").exists()
     assert (last(), metric()) == (None, 0)
     assert back_up("first.tar") == 0
     first = last()

@@ -262,7 +262,7 @@ def test_problems_name_the_way_out_after_an_init_400_days_ahead(made_ahead, tmp_
 def backup(tmp_path_factory, tiebeamd):
     node = Node(tmp_path_factory.mktemp("c"), 11)
     node.create("init", "--cluster", "test")
-    tiebeamd("backup", "--data", node.data, "--to", node.folder / "backup.tar")
+    tiebeamd("backup", "--data", node.data, "--to", node.folder / "backup.tar", "--without-secrets")
     return node.folder / "backup.tar"
 
 

@@ -89,10 +89,6 @@ pub enum NodeBackupError {
     /// An output of a command cannot be read.
     #[error("{} cannot be read", .0.display())]
     Blob(PathBuf, #[source] std::io::Error),
-    #[error(
-        "this node has no intact copy of {0}: back up another node, or upload or delete that file"
-    )]
-    MissingFile(String),
     /// The file cannot be written.
     #[error("there is no backup")]
     File(#[source] BackupFileError),
@@ -110,6 +106,8 @@ pub struct BackupReport {
     pub left_out: u64,
     /// The number of bucket files that are listed in the backup, but whose bytes are not in it.
     pub files_left_out: usize,
+    /// The files that were wanted, and of which this node has no intact copy.
+    pub missing_files: Vec<String>,
     /// The time of the newest entry that the backup contains.
     pub newest: tiebeam_proto::time::Time,
     /// Why the cluster may have a newer state than this node.
@@ -156,7 +154,7 @@ pub fn create_backup(options: &ClusterBackupOptions) -> Result<BackupReport, Nod
     }
     add(writer.add_bytes(archive_format::RECORDS, &lines))?;
     add_command_outputs(data, &mut writer)?;
-    let files_left_out = add_bucket_files(options, state, &mut writer)?;
+    let (files_left_out, missing_files) = add_bucket_files(options, state, &mut writer)?;
     let ca =
         ca::read_certificate(data, ca::CA_CERTIFICATE).map_err(NodeBackupError::Certificate)?;
     add(writer.add_bytes(archive_format::CA, ca.as_bytes()))?;
@@ -181,6 +179,7 @@ pub fn create_backup(options: &ClusterBackupOptions) -> Result<BackupReport, Nod
         bytes,
         left_out,
         files_left_out,
+        missing_files,
         newest: state.wall,
         doubt,
     })
@@ -344,14 +343,15 @@ fn add_command_outputs(
     Ok(())
 }
 
-/// Adds the bytes of the buckets' files, and returns the number of files that are left out.
+/// Adds the bytes of the buckets' files. Returns the number of files that are left out, and the
+/// missing ones. Those do not stop the backup, because the rest is better than nothing.
 fn add_bucket_files(
     options: &ClusterBackupOptions,
     state: &State,
     writer: &mut ClusterBackupArchiveWriter,
-) -> Result<usize, NodeBackupError> {
+) -> Result<(usize, Vec<String>), NodeBackupError> {
     let store = ContentAddressedFileStore::new(&options.data);
-    let mut added = BTreeSet::new();
+    let (mut added, mut missing) = (BTreeSet::new(), Vec::new());
     let files = state.files.iter().map(|(path, file)| (&**path, file.content()));
     let files = files.filter(|(path, _)| options.with_files || bucket_of(path) == PLUGIN_BUCKET);
     let installed = tiebeam_core::plugins::plugin_archives(&state.config).into_iter();
@@ -360,18 +360,14 @@ fn add_bucket_files(
             continue;
         }
         let digest = file.sha256.to_string();
-        let content = match store.open(&digest).ok().filter(|_| store.has_intact_file(&digest)) {
-            Some(content) => content,
-            None if options.with_files => {
-                return Err(NodeBackupError::MissingFile(path.to_string()));
-            }
-            // Skip a plug-in archive that is missing or corrupt, so that the configuration can
-            // still be backed up.
-            None => continue,
+        let Some(content) = store.open(&digest).ok().filter(|_| store.has_intact_file(&digest))
+        else {
+            missing.push(path.to_string());
+            continue;
         };
         let name = format!("{}{digest}", archive_format::FILES);
         writer.add_reader(&name, content, file.bytes).map_err(NodeBackupError::File)?;
         added.insert(file.sha256);
     }
-    Ok(state.files.values().filter(|file| !added.contains(&file.sha256)).count())
+    Ok((state.files.values().filter(|file| !added.contains(&file.sha256)).count(), missing))
 }
