@@ -18,6 +18,13 @@ pub struct AdvanceFeedCursorProposal {
 }
 
 impl State {
+    /// The feeds that a restore has paused, and that nobody has set since.
+    pub fn paused_feeds(&self) -> Vec<String> {
+        let is_paused = |name: &String| self.config.get_by_segments(&[SECTION, name, "paused"]);
+        let names = self.config.children(&[SECTION]).map(|(name, _)| name.to_string());
+        names.filter(|name| is_paused(name).is_some()).collect()
+    }
+
     /// The history index after which a notification feed continues to deliver records. It is the
     /// higher of the feed's stored cursor and its configured starting point (`after`). The stored
     /// cursor can be the lower one if it is left over from a deleted feed of the same name.

@@ -47,6 +47,9 @@ pub(super) fn print(before: &State, after: &State) {
     for name in &after.recovery.paused_schedules {
         println!("schedule {name} is paused: tiebeam exec schedule_resume name: {name}");
     }
+    for name in after.paused_feeds() {
+        println!("feed {name} is paused: tiebeam feed set {name}");
+    }
     for (name, freeze) in tiebeam_core::freezes::active(&after.config, after.wall) {
         println!(
             "freeze {name} holds until {}: tiebeam cluster freeze remove {name}",

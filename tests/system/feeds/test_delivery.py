@@ -12,6 +12,7 @@ from standardwebhooks import Webhook
 from lab.cluster import QUICK_ELECTIONS, lacking, program, wait_for
 from lab.neighbour import printed_by
 from lab.receiver import Receiver
+from lab.restore import back_up
 from lab.seeds import dice
 
 SECRET = "whsec_" + "abcd" * 8
@@ -107,6 +108,24 @@ def test_each_job_arrives_in_order_while_masters_die(
     )
 
 
+def test_a_restored_cluster_is_silent_until_its_feed_is_set(make_cluster, receiver, tiebeamd):
+    cluster = make_cluster()
+    cluster.output("feed_set", name="ops", to=receiver.url)
+    receiver.about(cluster.client.config_set("app/x", 1).job_id)
+    assert "feed ops is paused: tiebeam feed set ops" in back_up(cluster, tiebeamd)()
+    cluster.client, sent = cluster.connect(), len(receiver.posts)
+    job = cluster.client.config_set("app/x", 2).job_id
+    feed = {"to": receiver.url, "what": {"kinds": ["modify"]}}
+    cluster.output("cluster_apply", definition={"feeds": {"ops": feed}})
+    assert "has paused the feed ops" in str(cluster.output("cluster_info")["health"])
+    # The master looks for new records four times a second.
+    time.sleep(2)
+    assert len(receiver.posts) == sent
+    cluster.cli("feed", "set", "ops")
+    receiver.about(job)
+    assert "paused" not in str([cluster.output("cluster_info"), cluster.output("feed_list")])
+
+
 @pytest.mark.long
 def test_a_restored_cluster_uses_no_id_again(make_cluster, receiver, tmp_path):
     cluster = make_cluster()
@@ -119,6 +138,7 @@ def test_a_restored_cluster_uses_no_id_again(make_cluster, receiver, tmp_path):
     node.create("restore", "--from", backup, *passphrase)
     node.start()
     job = cluster.connect().config_set("app/x", 1).job_id
+    cluster.connect().jobs.feed_set(name="ops")
     assert re.fullmatch(r"2-\d+", receiver.about(job)["id"])
     # JavaScript rounds larger numbers.
     assert int(receiver.about(job)["id"].removeprefix("2-")) < 2**53

@@ -87,6 +87,11 @@ def _resume_schedules(site, _):
             _run(site, "schedule_resume", name=schedule["name"])
 
 
+def _release_feeds(site, _):
+    for feed in site.read("feed_list"):
+        _run(site, "feed_set", name=feed["name"])
+
+
 def _release_database(site, _):
     result = _run(site, "db_failover", db_name=site.database.name)
     if "db_restore" in result.description:
@@ -123,6 +128,7 @@ REMEDIES = {
     r"locks in doubt": _release_locks,
     r"template.*nginx": _apply_template,
     r"schedules that a restore has paused": _resume_schedules,
+    r"has paused the feed": _release_feeds,
     r"database .*it is held": _release_database,
     r"the WAL archive (ended|has a gap)": _back_up_database,
     r"set-aside": _save_copies,

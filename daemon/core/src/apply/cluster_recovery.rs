@@ -22,7 +22,7 @@ use crate::raft_proposal::{
 use crate::recovery::Recovery;
 use crate::replicated_state::{Member, State};
 use crate::unconfirmed_changes::UnconfirmedChange;
-use crate::{config, schedules};
+use crate::{config, feed_cursor, schedules};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,6 +34,8 @@ use tiebeam_proto::{Kind, Outcome, Stage, time::Time};
 /// None is reused, because no cluster uses a billion ids or revisions between a backup and its
 /// restore.
 pub const GAP: u64 = 1_000_000_000;
+
+const PAUSED_SECTIONS: [&str; 2] = [schedules::SECTION, feed_cursor::SECTION];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterRecoveryKind {
@@ -180,11 +182,13 @@ impl State {
             for user in self.config_section_keys("users") {
                 config = config.bump_revision_at(&path(&["users", &user]), revision)?;
             }
-            // Pause all job schedules. The restored cluster may be a test copy, which must not run
-            // the same scheduled jobs as the original.
-            for name in self.config_section_keys(schedules::SECTION) {
-                let paused = path(&[schedules::SECTION, &name, "paused"]);
-                config = config.set(&paused, &json!(true), revision)?;
+            // The restored cluster may be a test copy, which must neither run the original's
+            // scheduled jobs nor page its people.
+            for section in PAUSED_SECTIONS {
+                for name in self.config_section_keys(section) {
+                    config =
+                        config.set(&path(&[section, &name, "paused"]), &json!(true), revision)?;
+                }
             }
         }
         Ok(config)
@@ -194,7 +198,7 @@ impl State {
     /// lost may have applied it already.
     ///
     /// Also cancels unsafe automatic reverts of changes that await confirmation. A revert is unsafe
-    /// if it would resume a schedule that the restore has paused, or bring back a secret whose
+    /// if it would resume what the restore has paused, or bring back a secret whose
     /// encryption key is missing.
     fn drop_plans_and_unsafe_reverts(&mut self, new: &ClusterRecoveryParams) {
         self.plans.clear();
@@ -203,10 +207,9 @@ impl State {
         }
         let is_restored = new.cause == ClusterRecoveryKind::Restored;
         let can_revert = |(_, change): &(u64, UnconfirmedChange)| {
-            let resumes_schedule =
-                is_restored && change.overlapping_path([schedules::SECTION]).is_some();
+            let resumes = is_restored && change.overlapping_path(PAUSED_SECTIONS).is_some();
             let lacks_key = new.drop_secrets && change.old_values_contain_secrets();
-            !resumes_schedule && !lacks_key
+            !resumes && !lacks_key
         };
         self.unconfirmed = self.unconfirmed.clone().into_iter().filter(can_revert).collect();
     }

@@ -203,7 +203,7 @@ fn keep_operating_state(entry: &Entry<'_>, old: &Value, new: &mut Value) -> Resu
             keep(old, new, &["credential"]);
             keep_unless_given(new, "login_enabled");
         }
-        Section::Feeds => keep(old, new, &["after"]),
+        Section::Feeds => keep(old, new, &["after", "paused"]),
         Section::Schedules => {
             keep_unless_given(new, "paused");
             let mut unchanged = new.clone();

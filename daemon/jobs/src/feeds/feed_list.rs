@@ -24,7 +24,9 @@ pub(crate) static JOB: Job = Job {
 
 async fn feed_list(run: Run) -> Result<Value, JobError> {
     let state = run.state();
+    let paused = state.paused_feeds();
     let rows = configured_feeds(&state).into_iter().map(|(name, feed)| {
+        let pause = paused.contains(&name).then(|| "a restore has paused it: run feed_set".into());
         json!({
             "name": name,
             "as": feed.form,
@@ -32,7 +34,7 @@ async fn feed_list(run: Run) -> Result<Value, JobError> {
             "what": state.config.redacted_value(&path(&[SECTION, &name, "what"])),
             "cursor": state.feed_cursor(&name),
             "behind": state.chain.index.saturating_sub(state.feed_cursor(&name)),
-            "error": run.cluster().last_background_task_error(TaskKind::Feed, &name),
+            "error": run.cluster().last_background_task_error(TaskKind::Feed, &name).or(pause),
         })
     });
     Ok(rows.collect())

@@ -263,7 +263,8 @@ async fn feed_set(run: Run) -> Result<Value, JobError> {
         text.filter(|it| !it.is_empty())
             .map_or(Ok(()), |text| run.set_secret(&at.child(key), &text.into()))?;
     }
-    for key in REMOVABLE.into_iter().filter(|key| call_removes_field(run.params(), key)) {
+    let removed = REMOVABLE.into_iter().filter(|key| call_removes_field(run.params(), key));
+    for key in removed.chain(["paused"]) {
         if run.state().config.get(&at.child(key)).is_some() {
             run.remove_config(&at.child(key))?;
         }

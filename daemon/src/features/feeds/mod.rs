@@ -27,6 +27,7 @@ use tiebeam_history::timeline::{Problem, kinds};
 use tiebeam_jobs::feed::NotificationFeedFilter;
 use tiebeam_jobs::framework::environment::TaskKind;
 use tiebeam_proto::checkpoint::SignedCheckpoint;
+use tiebeam_proto::phrases::RESTORE;
 use tiebeam_proto::record::{Archived, JobRecord};
 use tiebeam_proto::report;
 use tokio_util::task::AbortOnDropHandle;
@@ -53,11 +54,13 @@ pub async fn run_feeds(engine: Arc<Engine>) {
     while engine.wait_for_next_poll(POLL_INTERVAL).await {
         let state = engine.applied.state();
         let is_sender = engine.runs_controllers();
-        running.retain(|name, _| {
-            is_sender && state.config.get_by_segments(&[SECTION, name]).is_some()
-        });
         let feeds = state.config.children(&[SECTION]).filter(|_| is_sender);
-        let feeds = Vec::from_iter(feeds.map(|(name, entry)| (name.to_string(), entry.revision())));
+        let feeds = feeds.map(|(name, entry)| (name.to_string(), entry.revision()));
+        let mut feeds = BTreeMap::from_iter(feeds);
+        for name in state.paused_feeds() {
+            feeds.remove(&name);
+        }
+        running.retain(|name, _| feeds.contains_key(name));
         for (name, current) in feeds {
             let Worker { sent, task } = running.entry(name.clone()).or_default();
             // Restart a feed's sender task if the feed's configuration has changed or the task has
@@ -227,6 +230,10 @@ impl Feature for Feeds {
     }
 
     fn problems(&self, engine: &Engine, state: &State, add: AddProblem<'_>) {
+        for feed in state.paused_feeds() {
+            let text = format!("a {RESTORE} has paused the feed {feed}: run feed_set name: {feed}");
+            add(Problem::new("feed_paused", text).about(&kinds::FEED, &feed));
+        }
         let stuck = engine.background_task_errors.errors_of_kind(TaskKind::StuckFeed);
         let mut failing = engine.background_task_errors.errors_of_kind(TaskKind::Feed);
         failing.extend(stuck.clone());
