@@ -63,17 +63,21 @@ def test_an_upgrade_keeps_every_acknowledged_commit(programs, make_site):
 
 
 @pytest.mark.long
-def test_an_old_pgbackrest_is_named_before_an_upgrade_and_by_a_backup(programs, make_site):
+def test_an_old_pgbackrest_declines_the_upgrade_of_a_database_with_backups(programs, make_site):
     site = make_site(1, prepare=lambda site, _: site.use_programs([postgres_programs(), *programs]))
     site.add_directory_store()
     shop = site.create(version=postgres_programs().parent.name, redundancy=1)
     shop.back_up()
     words = f"pgBackRest 2.45 does not support PostgreSQL {NEW}"
     upgrade = {"db_name": "shop", "version": NEW}
-    planned = site.cluster.client.exec("db_configure", upgrade, dry_run=True)
-    assert words in str(planned.warnings)
+    planned = site.cluster.client.exec("db_configure", upgrade, dry_run=True, check=False)
+    assert planned.name == "DECLINED" and words in planned.description
+    shop.exec("db_stop").check()
+    assert words in shop.refusal("db_configure", version=NEW)
     new = site.create("new", version=NEW, redundancy=1)
     assert words in new.exec("db_backup_start", backup_volume_name="depot", level=0).description
+    site.cluster.output("remote_volume_remove", remote_volume_name="depot")
+    shop.exec("db_configure", version=NEW).check()
 
 
 @pytest.mark.long

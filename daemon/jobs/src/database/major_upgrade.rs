@@ -57,6 +57,9 @@ async fn run_upgrade_prechecks(
     }
     let check = NodeOperation::CheckUpgrade(upgrade_options(run, database, version));
     let checked: PgUpgradeCheckResult = requester.query(state.last, check).await?;
+    if let (Some(why), Some(_)) = (&checked.backup_obstacle, database.wanted_wal_archive()) {
+        return Err(JobError::Declined(format!("no backup would work after the upgrade: {why}")));
+    }
     data_directory_replacement::check_version_and_disk_space(
         &requester,
         database,
@@ -65,15 +68,6 @@ async fn run_upgrade_prechecks(
     )
     .await?;
     Ok((DatabaseSeedNode { epoch: state.epoch, node: state.last }, checked))
-}
-
-fn warn_about_losses(run: &Run, database: &ResolvedDatabase, checked: &PgUpgradeCheckResult) {
-    checked.warnings.iter().for_each(|text| run.warn(text));
-    if let Some(why) =
-        checked.backup_obstacle.as_ref().filter(|_| database.config.archive.is_some())
-    {
-        run.warn(format!("no backup is possible after the upgrade: {why}"));
-    }
 }
 
 async fn plan_upgrade(
@@ -106,7 +100,7 @@ pub(super) async fn upgrade(
     if run.is_action_dry_run() {
         let health = database_lookup::ensure_initialized_and_not_held(database).await?;
         let (_, checked) = run_upgrade_prechecks(run, &health, version).await?;
-        warn_about_losses(run, &resolved, &checked);
+        checked.warnings.iter().for_each(|text| run.warn(text));
         return Ok(json!({
             "from": old,
             "to": version,
@@ -117,7 +111,7 @@ pub(super) async fn upgrade(
     run.acquire_lock(PathLock::write(directories_lock_path(&database.name))).await?;
     let (seed, checked) =
         run.memoize_across_reruns("upgrade", plan_upgrade(database, version)).await?;
-    warn_about_losses(run, &resolved, &checked);
+    checked.warnings.iter().for_each(|text| run.warn(text));
     if checked.is_upgraded {
         data_directory_replacement::set_postgres_version(database, version).await?;
         return Ok(done);
