@@ -72,7 +72,9 @@ impl<'a> PostgresMajorUpgrade<'a> {
         let backup_obstacle = self.find_backup_obstacle(scratch.path());
         let config = self.write_server_config(scratch.path())?;
         let data = self.root.join("data");
-        let warnings = upgrade_catalogs::subscription_warnings(&self.old_programs, &data, &config);
+        let old = &self.old_programs;
+        let mut warnings = upgrade_catalogs::subscription_warnings(old, &data, &config);
+        warnings.extend(upgrade_catalogs::predefined_role_warning(old, &data, &config));
         Ok(PgUpgradeCheckResult {
             needed_bytes,
             last_line,

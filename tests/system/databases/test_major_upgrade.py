@@ -8,6 +8,7 @@ import pytest
 
 from lab.cluster import wait_for
 from lab.databases import NEWEST, Writers, conda_postgres, postgres_programs, send, title_of
+from lab.folders import CHECKOUT
 
 OLD, NEW = "17", NEWEST
 
@@ -78,6 +79,39 @@ def test_an_old_pgbackrest_declines_the_upgrade_of_a_database_with_backups(progr
     assert words in new.exec("db_backup_start", backup_volume_name="depot", level=0).description
     site.cluster.output("remote_volume_remove", remote_volume_name="depot")
     shop.exec("db_configure", version=NEW).check()
+
+
+@pytest.mark.long
+def test_admin_still_revokes_its_roles_after_an_upgrade_from_15(programs, make_site):
+    site = make_site(1, prepare=lambda site, _: site.use_programs([postgres_programs(), *programs]))
+    shop = site.create(version="15", redundancy=1)
+    shop.sql('create role payroll; create role leaver; create role "The Clerk"; create role audit')
+    shop.sql('grant payroll to leaver; grant payroll to "The Clerk" with admin option')
+    shop.sql("grant pg_read_all_data to audit")
+    upgrade = {"db_name": "shop", "version": NEW}
+    planned = site.cluster.client.exec("db_configure", upgrade, dry_run=True)
+    assert "predefined role: audit in pg_read_all_data" in str(planned.warnings)
+    shop.exec("db_stop").check()
+    site.cluster.output("db_configure", upgrade)
+    shop.exec("db_start").check()
+
+    def members():
+        columns = "pg_get_userbyid(member), admin_option, inherit_option"
+        rows = f"select {columns} from pg_auth_members where roleid = 'payroll'::regrole"
+        return set(shop.sql(rows)) - {("admin", True, False)}
+
+    assert members() == {("leaver", False, True), ("The Clerk", True, True)}
+    shop.sql("revoke payroll from leaver")
+    assert members() == {("The Clerk", True, True)}
+    assert shop.sql("select upper('é')") == [("É",)]
+
+    # An earlier release left the superuser as the grantor.
+    shop.superuser("grant payroll to leaver")
+    statement = (CHECKOUT / "CHANGELOG.md").read_text().split("```sql\n")[1].split("```")[0]
+    shop.superuser(statement)
+    assert len(members()) == 2
+    shop.sql("revoke payroll from leaver")
+    assert members() == {("The Clerk", True, True)}
 
 
 @pytest.mark.long
