@@ -80,6 +80,11 @@ pub enum NodeOperation {
     RemoveVolume,
     CreateInstance(InitOptions),
     SetAdminPassword(PasswordChange),
+    /// Ends the overrides that `ALTER SYSTEM` has set for these parameters on the running instance.
+    ResetOverrides {
+        instance: LocalPostgresInstanceRef,
+        names: Vec<String>,
+    },
     /// Stops the instance in this directory of the volume.
     StopInstance {
         directory: String,

@@ -64,6 +64,7 @@ fn perform_volume_operation(
 ) -> Result<(), String> {
     let NodeRequest { volume, operation, .. } = &input.request;
     let settings = &input.settings;
+    let lock_for_staging = |name| PostgresInstanceDirectory::lock_for_staging(disk, volume, name);
     let find_programs = |version: u32| PostgresBinDirectory::find(settings, version);
     let root = disk.join(volume);
     match operation {
@@ -87,10 +88,12 @@ fn perform_volume_operation(
         NodeOperation::SetAdminPassword(change) => {
             set_admin_password(&find_programs(change.version)?, disk, change)
         }
+        NodeOperation::ResetOverrides { instance, names } => {
+            reset_overrides(&find_programs(instance.version)?, disk, instance.port, names)
+        }
         NodeOperation::CreateInstance(options) => {
             let programs = find_programs(options.version)?;
-            let directory =
-                PostgresInstanceDirectory::lock_for_staging(disk, volume, &options.directory)?;
+            let directory = lock_for_staging(&options.directory)?;
             initial_data_directory::create_initial_data_directory(&directory, &programs, options)
         }
         NodeOperation::StopInstance { directory } => {
@@ -110,8 +113,7 @@ fn perform_volume_operation(
             print_json(&PostgresMajorUpgrade::new(settings, &root, options)?.check()?)
         }
         NodeOperation::Upgrade(options) => {
-            let directory =
-                PostgresInstanceDirectory::lock_for_staging(disk, volume, &options.seed.directory)?;
+            let directory = lock_for_staging(&options.seed.directory)?;
             PostgresMajorUpgrade::new(settings, &root, options)?.upgrade(&directory)
         }
         NodeOperation::Store { operation, .. } => run_backup_store_request(input, operation),
@@ -124,6 +126,19 @@ fn perform_volume_operation(
         }
         NodeOperation::Import(request) => run_import_step(input, disk, request),
     }
+}
+
+/// The names come from the agent, which takes only letters, digits, `_` and `.` from the file.
+fn reset_overrides(
+    programs: &PostgresBinDirectory,
+    disk: &Path,
+    port: u16,
+    names: &[String],
+) -> Result<(), String> {
+    let resets = names.iter().map(|name| format!("ALTER SYSTEM RESET \"{name}\";\n"));
+    let statements = String::from_iter(resets) + "SELECT pg_reload_conf();\n";
+    let mut psql = local_psql_command(programs, &disk.join(SOCKETS), port);
+    run_checked_for_stdout(&mut psql, &statements).map(drop)
 }
 
 fn remove_instance(directory: &PostgresInstanceDirectory) -> Result<(), String> {

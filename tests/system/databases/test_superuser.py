@@ -86,6 +86,16 @@ def test_other_parameters_stay_and_are_a_problem(database):
     wait_for_no_problem(database)
 
 
+@pytest.mark.long
+def test_db_configure_ends_the_override_of_the_parameter_that_it_sets(database):
+    database.superuser("alter system set work_mem = '9MB'; alter system set jit = off")
+    database.wait_for_problem("ALTER SYSTEM has set jit, work_mem")
+    database.exec("db_configure", params_add="work_mem=7MB").check()
+    assert [database.setting(name) for name in ("work_mem", "jit")] == ["7MB", "off"]
+    database.superuser("alter system reset all")
+    wait_for_no_problem(database)
+
+
 def test_alter_system_on_a_standby_neither_delays_nor_detaches_it(database):
     _, standby, _ = database.wait_complete()
     database.superuser("alter system set recovery_min_apply_delay = '1h'", standby)

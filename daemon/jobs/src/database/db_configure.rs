@@ -11,6 +11,7 @@ use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use tiebeam_core::feature_level;
 use tiebeam_core::job::declaration::{Declaration, Redaction};
 use tiebeam_databases::agent_protocol::PostgresInstanceRole;
 use tiebeam_databases::config::{DatabaseConfig, ResolvedDatabase};
@@ -82,6 +83,9 @@ struct DatabaseReconfigurationPlan {
     fallback: DatabaseConfig,
     /// The primary that gets the new password, if one was given.
     password_node: Option<u32>,
+    /// For each node, the parameters of this call that `ALTER SYSTEM` overrides there.
+    #[serde(default)]
+    overrides: BTreeMap<u32, Vec<String>>,
     warnings: Vec<String>,
 }
 
@@ -210,7 +214,32 @@ async fn plan_change(
     check_config_on_nodes(&requester, &health, &new).await?;
     warnings.extend(access::configure(&requester, &mut new).await?);
     let fallback = rolling_restart::effective_config(&health);
-    Ok(DatabaseReconfigurationPlan { old, new, fallback, password_node, warnings })
+    let overrides = find_overrides(run, &health, &new)?;
+    Ok(DatabaseReconfigurationPlan { old, new, fallback, password_node, overrides, warnings })
+}
+
+/// An override would hide the new value until the instance's next start. Those of other parameters
+/// stay.
+fn find_overrides(
+    run: &Run,
+    health: &Health,
+    new: &DatabaseConfig,
+) -> Result<BTreeMap<u32, Vec<String>>, JobError> {
+    let mut given = parameter_checks::parse_postgres_parameters(run.params(), Args::params)?;
+    given.extend(parameter_checks::parse_postgres_parameters(run.params(), Args::params_add)?);
+    let before = health.database.tuning_parameters();
+    let after = ResolvedDatabase { config: new.clone(), ..health.database.clone() };
+    let after = after.tuning_parameters();
+    let is_set = |name: &String| given.contains_key(name) || before.get(name) != after.get(name);
+    let mut overrides = BTreeMap::new();
+    for node in health.instances.keys().copied() {
+        let edited = health.status(node).into_iter().flat_map(|it| &it.hand_edits.parameters);
+        let names = Vec::from_iter(edited.filter(|name| is_set(name)).cloned());
+        if !names.is_empty() && run.state().feature_level >= feature_level::DATABASE_DEFAULTS {
+            overrides.insert(node, names);
+        }
+    }
+    Ok(overrides)
 }
 
 async fn set_password(database: &DatabaseHandle<'_>, primary: u32) -> Result<(), JobError> {
@@ -254,6 +283,12 @@ async fn db_configure(run: Run) -> Result<Value, JobError> {
         return Ok(Value::Null);
     }
     db_set::write_changed_fields(&database, "configure", &change.old, &change.new).await?;
+    let resolved = database_lookup::find_database(&run.state(), run.params())?;
+    for (node, names) in change.overrides {
+        let reset = NodeOperation::ResetOverrides { instance: (&resolved).into(), names };
+        let requester = VolumeRequester::for_database(&run, &resolved);
+        requester.run_command("overrides", node, reset).await.map_err(declined_to_failed)?;
+    }
     if let Some(primary) = change.password_node {
         set_password(&database, primary).await.map_err(declined_to_failed)?;
     }

@@ -29,7 +29,7 @@ pub(super) fn check_common_params(params: &Params) -> Result<(), RpcError> {
     parse_postgres_parameters(params, super::db_configure::Args::params_add).map(drop)
 }
 
-fn parse_postgres_parameters(
+pub(super) fn parse_postgres_parameters(
     params: &Params,
     param: Param,
 ) -> Result<BTreeMap<String, PostgresParameterValue>, RpcError> {
