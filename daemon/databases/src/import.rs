@@ -1,5 +1,6 @@
 //! The requests of `db_import`, and the rules for what can be imported.
 
+use crate::access_rules;
 use crate::config::SUPERUSER_ROLE;
 use crate::node_requests::InitOptions;
 use crate::server_parameters;
@@ -11,9 +12,6 @@ pub const SLOT: &str = "tiebeam_import";
 /// From this message on, the copy gets the source's last record.
 pub const READY_FOR_SHUTDOWN: &str = "caught up; now shut the source down";
 const WAL_SEGMENT_BYTES: u64 = 16 << 20;
-/// The parameters that `initdb` chooses for a site, and that change the answers to queries.
-const TAKEN_OVER: [&str; 6] =
-    ["datestyle", "default_text_search_config", "lc_monetary", "lc_numeric", "lc_time", "timezone"];
 
 /// The node's daemon adds the credential's user and password.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -112,6 +110,8 @@ pub struct Source {
     pub libraries: Option<String>,
     /// The source's parameters that the target would not have so.
     pub parameters: BTreeMap<String, String>,
+    /// The names of all parameters that decide how sessions behave.
+    pub session_parameters: Vec<String>,
     /// The parameters for which the role's or SQL database's value hides the server's.
     pub hidden_parameters: Vec<String>,
     pub superusers: Vec<String>,
@@ -198,10 +198,30 @@ impl Source {
     /// The parameters to take over, if the nodes accept them.
     pub fn wanted_parameters(&self, target: &InitOptions) -> BTreeMap<String, String> {
         let mut wanted = self.parameters.clone();
-        wanted.retain(|name, _| {
-            TAKEN_OVER.contains(&&**name) && !target.parameters.contains_key(name)
+        // Libraries need each node's consent, and the agent reads the log in English.
+        let is_own = |name: &str| [server_parameters::LIBRARIES, "lc_messages"].contains(&name);
+        wanted.retain(|name, value| {
+            self.session_parameters.contains(name)
+                && server_parameters::accept_value(name, value).is_ok()
+                && !is_own(name)
+                && !target.parameters.contains_key(name)
         });
         wanted
+    }
+
+    /// The rules for a database that has none. They admit what the default admits, apart from the
+    /// source's superusers, whom the source may have kept off the network.
+    ///
+    /// # Errors
+    /// A superuser's name fits into no rule.
+    pub fn default_access(&self) -> Result<Vec<String>, String> {
+        let reject = |name| format!("host all {name} all reject");
+        let others = "hostssl all all all scram-sha-256".to_owned();
+        let rules = Vec::from_iter(self.superusers.iter().map(reject).chain([others]));
+        access_rules::parse(&rules).map_err(|_| {
+            let names = self.superusers.join(", ");
+            format!("no rule can name the superusers {names:.300}: give the database `access`")
+        })
     }
 
     fn parameter_warnings(&self, taken: &BTreeMap<String, String>) -> Vec<String> {
@@ -230,7 +250,6 @@ impl Source {
         let lists = [
             ("these unlogged tables arrive empty", &self.unlogged_tables),
             ("these logical slots are not copied", &self.logical_slots),
-            ("these superusers can log in with their passwords; see `access`", &self.superusers),
         ];
         let named = lists.into_iter().filter(|(_, items)| !items.is_empty());
         let mut warnings = self.parameter_warnings(taken);

@@ -94,7 +94,7 @@ def test_no_commit_is_lost_under_writers(begin, site):
     with Writers(shop) as writers:
         first = moving.call().check()
         compare("db_import copy", first.output)
-        for words in ["work_mem=7MB", "public.cache", "copied: feed", "postgres", "legacy"]:
+        for words in ["work_mem=7MB", "public.cache", "copied: feed", "legacy"]:
             assert words in str(first.warnings)
         assert "keeps all new WAL" in str(first.warnings) and "behind" in first.output
         writers.wait_for_commit()

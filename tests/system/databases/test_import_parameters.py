@@ -6,9 +6,10 @@ import re
 import shutil
 import signal
 
+import psycopg
 import pytest
 
-from lab.cluster import need
+from lab.cluster import PASSWORD, need
 from lab.databases import open_site, paused, postgres_programs, send, shared_folder
 from lab.imports import Import, open_source
 from lab.neighbour import printed_by
@@ -103,6 +104,25 @@ def test_each_parameter_of_a_tuned_source_is_taken_over_or_named(begin):
     unnamed = differing - set(re.findall(r"(\w+)=", warnings))
     assert not {name: (before[name], after[name]) for name in unnamed}
     assert GERMAN in shop.refusal("db_add_reserve_nodes", node_list=[12])
+
+
+@pytest.mark.parametrize("access", [None, []], ids=["no rules", "own rules"])
+def test_sessions_behave_as_before_and_a_superuser_stays_off_the_network(begin, access):
+    own = {"default_transaction_isolation": "serializable", "intervalstyle": "iso_8601"}
+    own |= {"standard_conforming_strings": "off", "search_path": "shop, public"}
+    target = {} if access is None else {"access": access}
+    moving = begin(f"strict{len(target)}", 2, target, **own)
+    moving.source.sql(f"alter role postgres password '{PASSWORD}'")
+    rules = moving.dry_run().check().output["access"]
+    assert ("host all postgres all reject" in rules) == (access is None)
+    moving.finish()
+    shop = moving.database
+    shop.wait_complete()
+    shop.exec("db_switchover").check()
+    assert {name: shop.setting(name) for name in own} == own
+    refusal = pytest.raises(psycopg.OperationalError, match="rejects connection")
+    with refusal if access is None else contextlib.nullcontext():
+        shop.connect(shop.primary(), user="postgres").close()
 
 
 def test_an_own_value_and_a_locale_that_a_node_lacks_are_named_and_not_taken_over(begin):

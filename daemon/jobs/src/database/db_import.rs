@@ -3,7 +3,7 @@
 use super::backup_lookup::parse_command_output;
 use super::data_directory_replacement::{self, DatabaseSeedNode};
 use super::database_lookup::{self, DB_NAME};
-use super::{db_set, node_capacity_checks};
+use super::{access, db_set, node_capacity_checks};
 use crate::framework::params::params;
 use crate::shared::authority;
 use crate::shared::data_volume_access::{VolumeRequester, is_online};
@@ -53,7 +53,8 @@ pub(crate) static JOB: Job = Job {
         description: "The first call copies the source. Each call catches up, and returns \
             `{behind}`. With `finish`, the job follows the source until you have shut it down, \
             starts the database, and returns `{until}`, the position of the source's last record. \
-            Only a replication slot is created on the source. A dry run lists all obstacles.",
+            Only a replication slot is created on the source. A database without `access` gets \
+            rules that reject the source's superusers. A dry run lists all obstacles.",
         params: Args::PARAMS,
         // Foreign data can run code as the databases' system user.
         groups: Declaration::READ.groups,
@@ -92,6 +93,9 @@ struct Plan {
     /// The source's parameters that the database gets at the finish.
     #[serde(default)]
     parameters: BTreeMap<String, String>,
+    /// The rules that the database gets at the finish, if it has none.
+    #[serde(default)]
+    access: Option<Vec<String>>,
     has_checked_libraries: bool,
     warnings: Vec<String>,
 }
@@ -210,6 +214,7 @@ impl Import<'_> {
                 bytes: 0,
                 locale: None,
                 parameters: BTreeMap::new(),
+                access: None,
                 has_checked_libraries: true,
                 warnings: Vec::new(),
             });
@@ -231,8 +236,11 @@ impl Import<'_> {
         let is_for_utf8 = |it: &String| it.to_lowercase().replace('-', "").ends_with(".utf8");
         let (parameters, mut warnings) = self.parameters_to_take_over(&source).await;
         warnings.extend(source.warnings(&parameters));
+        let needs_rules = self.database.config.access.is_none() && !source.superusers.is_empty();
+        let access = needs_rules.then(|| source.default_access()).transpose();
         Ok(Plan {
             parameters,
+            access: access.map_err(JobError::Declined)?,
             seed,
             bytes: source.bytes,
             locale: source.locale.filter(is_for_utf8),
@@ -276,6 +284,17 @@ impl Import<'_> {
         Ok(self.requester.query::<Source>(plan.seed.node, inspect).await.is_ok())
     }
 
+    /// The fields to set for the plan's rules, unless the database has got its own meanwhile.
+    async fn access_fields(&self, plan: &Plan) -> Result<Value, JobError> {
+        let mut config = self.handle.health().await?.database.config;
+        if config.access.is_some() || plan.access.is_none() {
+            return Ok(json!({}));
+        }
+        config.access.clone_from(&plan.access);
+        access::note_source_addresses(&self.requester, &mut config).await?;
+        Ok(json!({"access": config.access, "source_addresses": config.source_addresses}))
+    }
+
     async fn finish(&self, plan: &Plan) -> Result<Value, JobError> {
         let output = self.run_step("finish", plan.seed.node, Step::Finish).await?;
         let Finished { until, timeline } = parse_command_output(&output)?;
@@ -285,6 +304,11 @@ impl Import<'_> {
             let why =
                 "the source runs again, so the copy is not used: begin anew after `abort: true`";
             return Err(JobError::Failed(why.to_owned()));
+        }
+        // The rules come first, so that no later failure leaves the new data without them.
+        let fields = self.run.memoize_across_reruns("access", self.access_fields(plan)).await?;
+        if fields != json!({}) {
+            db_set::run_db_set_job(&self.handle, "access", json!({"set": fields})).await?;
         }
         let version = self.database.config.version;
         plan.seed.switch_to_new_data_directory(&self.handle, timeline, version).await?;
@@ -325,7 +349,9 @@ async fn db_import(run: Run) -> Result<Value, JobError> {
     let node = plan.seed.node;
     plan.warnings.iter().for_each(|warning| run.warn(warning));
     if run.is_action_dry_run() {
-        return Ok(json!({"node": run.state().node_name(node), "size": format_size(plan.bytes)}));
+        let (node, size) = (run.state().node_name(node), format_size(plan.bytes));
+        let access = plan.access.or(database.config.access.clone()).unwrap_or_default();
+        return Ok(json!({"node": node, "size": size, "access": access}));
     }
     if args.abort {
         return import.run_step("abort", node, Step::Abort).await.map(|_| Value::Null);

@@ -1,5 +1,6 @@
 //! Finds the parameters in which a source differs from the database that it is imported into.
 
+use crate::programs::{PostgresBinDirectory, run_checked_for_stdout};
 use crate::server_config;
 use std::collections::BTreeMap;
 
@@ -14,6 +15,20 @@ pub(super) type Row = (String, String, String, Option<String>, Option<String>);
 
 /// Each session or machine has its own value of these.
 const LOCAL: [&str; 3] = ["application_name", "client_encoding", "max_stack_depth"];
+
+/// The parameters that decide how sessions behave. The source's own `pg_settings` would name the
+/// categories in its language.
+pub(super) fn session_parameters(programs: &PostgresBinDirectory) -> Result<Vec<String>, String> {
+    const CATEGORIES: [&str; 2] = ["Client Connection Defaults", "Version and Platform"];
+    let table = run_checked_for_stdout(programs.command("postgres").arg("--describe-config"), "")?;
+    let name_of = |line: &str| match Vec::from_iter(line.split('\t'))[..] {
+        [name, _, category, ..] if CATEGORIES.iter().any(|it| category.starts_with(it)) => {
+            Some(name.to_ascii_lowercase())
+        }
+        _ => None,
+    };
+    Ok(table.lines().filter_map(name_of).collect())
+}
 
 fn may_be_secret(name: &str) -> bool {
     let has = |words: &[&str]| words.iter().any(|word| name.contains(word));

@@ -161,6 +161,7 @@ impl<'a> Connection<'a> {
         Ok(Source {
             md5_roles: md5_roles.unwrap_or_default(),
             parameters,
+            session_parameters: parameters::session_parameters(self.programs)?,
             hidden_parameters,
             replication_error,
             ..source
