@@ -178,8 +178,13 @@ impl<'a> Connection<'a> {
         }
     }
 
-    /// Patroni drops a slot that it does not know. A new one helps while the WAL is still there.
+    /// Patroni drops a slot that it does not know, and PostgreSQL gives up one that is idle or far
+    /// behind. A new one helps while the WAL is still there.
     pub(super) fn ensure_slot(&self) -> Result<(), String> {
+        self.query(&format!(
+            "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
+            WHERE slot_name = '{SLOT}' AND wal_status = 'lost'"
+        ))?;
         let create = format!(
             "SELECT pg_create_physical_replication_slot('{SLOT}', true)
             WHERE NOT EXISTS(SELECT FROM pg_replication_slots WHERE slot_name = '{SLOT}')"
