@@ -82,9 +82,6 @@ pub struct DatabaseConfig {
     /// The time at which the newest backup ended, in seconds since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_end_s: Option<i64>,
-    /// The seconds for which the newest full backup is kept. `None` means for ever.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub backup_lifetime_s: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_damage: Option<BackupDamage>,
     /// The locale of a new data directory. `None` means `C`.

@@ -1,6 +1,7 @@
 //! `db_backup_start`: backs a running database up. The first backup begins its WAL archive.
 
 use super::backup_params::{self, EXPIRE, LEVEL, VOLUME_ID, VOLUME_NAME, resolve_backup_volume};
+use super::backup_schedule_jobs::backup_schedules;
 use super::database_lookup::{self, DB_NAME};
 use super::{backup_lookup, db_set, rolling_restart};
 use crate::framework::params::params;
@@ -10,7 +11,7 @@ use crate::shared::database_handle::{DatabaseHandle, declined_to_failed};
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tiebeam_core::job::declaration::Declaration;
+use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::job::live::parse_job_id;
 use tiebeam_databases::archive_history::Lineage;
 use tiebeam_databases::backup_catalog::DatabaseBackupCatalogEntry;
@@ -30,8 +31,9 @@ params! { struct Args<'a> {
     expire: Option<&'a str> = EXPIRE.with_alternative_params(&["expire_time"]);
     /// the same as `expire`
     expire_time: Option<&'a str> = optional(IntOrLine);
-    /// remove no backup that has expired (default: false)
-    keep_expired: bool = optional(Bool);
+    /// as in the master's own backups: remove no expired one, and take the lifetime of the last
+    /// full one in place of `expire` (default: false)
+    renew: bool = optional(Bool);
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -82,6 +84,30 @@ fn expiry_s(run: &Run, now: Time) -> Result<Option<i64>, JobError> {
     Ok(backup_params::parse_expiry_s(params, field, now)?)
 }
 
+/// A backup that never expires would keep all later WAL. So in a new store, where there is no last
+/// backup, a schedule gives the lifetime.
+async fn inherited_expiry_s(
+    run: &Run,
+    database: &ResolvedDatabase,
+    node: u32,
+    volume: &str,
+) -> Result<Option<i64>, JobError> {
+    let listing = list_stored_backups(run, node, volume, None).await?.map_err(JobError::Failed)?;
+    let mut full = listing.backups;
+    full.retain(|it| it.database_id == database.config.id && it.level == 0);
+    let own = database.config.archive.as_ref().map(|archive| &archive.name);
+    let now = run.clock().now();
+    if let Some(last) = full.iter().max_by_key(|it| own == Some(&it.archive)) {
+        return Ok(last.expires_s.map(|end_s| now.0 / 1_000_000 + (end_s - last.started_s).max(0)));
+    }
+    let schedules = backup_schedules(&run.state(), &database.name).into_values();
+    let expiry_s = |params: Params| {
+        backup_params::check_expiry_unit(&params).ok()?;
+        backup_params::parse_expiry_s(&params, EXPIRE, now).ok()?
+    };
+    Ok(schedules.filter_map(|schedule| expiry_s(schedule.params_without_secrets())).max())
+}
+
 async fn plan_backup(database: &DatabaseHandle<'_>) -> Result<DatabaseBackupPlan, JobError> {
     let run = database.run;
     let health = database_lookup::ensure_initialized_and_not_held(database).await?;
@@ -105,11 +131,15 @@ async fn plan_backup(database: &DatabaseHandle<'_>) -> Result<DatabaseBackupPlan
         }
     });
     let now = run.clock().now();
+    let expires_s = match Args::read(run.params()).renew {
+        true => inherited_expiry_s(run, resolved, primary, &archive.volume).await?,
+        false => expiry_s(run, now)?,
+    };
     // A wrong clock must cause no deletion. Nor must a drill, whose new archive does not overlap
     // that of its original yet.
-    let keeps_expired = Args::read(run.params()).keep_expired
+    let keeps_expired = Args::read(run.params()).renew
         || run.clock().suspect_offset_us().is_some()
-        || is_new_archive && !backed_up_since_recovery(&run.state(), resolved);
+        || !backed_up_since_recovery(&run.state(), resolved);
     let options = DatabaseBackupOptions {
         instance: resolved.into(),
         archive: archive.name.clone(),
@@ -118,7 +148,7 @@ async fn plan_backup(database: &DatabaseHandle<'_>) -> Result<DatabaseBackupPlan
         epoch: state.epoch,
         bid: parse_job_id(&run.job_id()).map_or(0, |(_, sequence)| sequence),
         level: Args::read(run.params()).level.and_then(|level| level.try_into().ok()).unwrap_or(0),
-        expires_s: expiry_s(run, now)?,
+        expires_s,
         // At the time 0, no backup counts as expired.
         now_s: if keeps_expired { 0 } else { now.0 / 1_000_000 },
         lineage: Lineage {
@@ -203,11 +233,7 @@ async fn db_backup_start(run: Run) -> Result<Value, JobError> {
     let files = backup.damaged_files.clone();
     let damage = backup.has_error.then_some(BackupDamage { end_s: ended_s, files });
     damage.iter().for_each(|damage| run.warn(damage.describe()));
-    let mut ended = json!({"set": {"backup_end_s": ended_s, "backup_damage": damage}});
-    if backup.level == 0 {
-        let lifetime_s = |expires_s: i64| u32::try_from((expires_s - backup.started_s).max(1)).ok();
-        ended["set"]["backup_lifetime_s"] = json!(backup.expires_s.and_then(lifetime_s));
-    }
+    let ended = json!({"set": {"backup_end_s": ended_s, "backup_damage": damage}});
     db_set::run_db_set_job(&database, "ended", ended).await?;
     Ok(json!({"id": backup_lookup::backup_id(volume_id, &backup)}))
 }

@@ -9,7 +9,7 @@ use tiebeam_databases::wal_archive_state::backed_up_since_recovery;
 use tiebeam_history::cause::Trigger;
 
 const JOB: &str = "db_backup_start";
-const KEEP_EXPIRED: &str = "keep_expired";
+const RENEW: &str = "renew";
 
 /// The job stays due while it runs. Otherwise its pauses would begin anew after each failure.
 pub(super) fn due_backup(state: &State, health: &Health) -> Option<DueJob> {
@@ -24,7 +24,6 @@ pub(super) fn due_backup(state: &State, health: &Health) -> Option<DueJob> {
     if !is_wanted || has_job_on_directories(state, name) || has_other_backup(state, name) {
         return None;
     }
-    let expire = config.backup_lifetime_s.map(|seconds| format!("{seconds}s"));
     Some(DueJob {
         name: JOB,
         key: format!("{} {}", config.id, health.database.failover.as_ref()?.epoch),
@@ -32,8 +31,7 @@ pub(super) fn due_backup(state: &State, health: &Health) -> Option<DueJob> {
             "db_name": name,
             "backup_volume_name": archive.volume,
             "level": 0,
-            "expire": expire.unwrap_or_default(),
-            KEEP_EXPIRED: true,
+            RENEW: true,
         }),
         reason: "no backup can restore the newest commits".to_owned(),
         triggers: vec![Trigger::Event("problem".into(), None)],
@@ -46,6 +44,6 @@ fn has_other_backup(state: &State, database: &str) -> bool {
     live.any(|job| {
         &*job.name == JOB
             && job.parameters.get("db_name").is_some_and(|name| name == database)
-            && !job.parameters.contains_key(KEEP_EXPIRED)
+            && !job.parameters.contains_key(RENEW)
     })
 }
