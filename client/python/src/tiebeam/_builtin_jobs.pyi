@@ -858,6 +858,7 @@ class BuiltInJobs(Generic[R]):
         level: int | str,
         expire: int | str | None = ...,
         expire_time: int | str | None = ...,
+        renew: bool | None = ...,
     ) -> R:
         """
         Back a running database up to a remote volume. The first backup is full, and from then on
@@ -873,6 +874,8 @@ class BuiltInJobs(Generic[R]):
                 backup
             expire: how long the backup is kept, such as 1w 3d; m is 30 days (default: for ever)
             expire_time: the same as `expire`
+            renew: as in the master's own backups: remove no expired one, and take the lifetime of
+                the last full one in place of `expire` (default: false)
         """
     def db_backups_delete(
         self, *,
@@ -974,7 +977,8 @@ class BuiltInJobs(Generic[R]):
             version: PostgreSQL's major version (default: the newest that all nodes have)
             port: the port (default: the first free from 8563)
             params: PostgreSQL's parameters, as name=value
-            locale: the locale for sorting and for case, such as C.utf8 (default: C)
+            locale: the locale for sorting and for case, such as de_DE.utf8 (default: the order of
+                C, and the letters of C.utf8)
             password: admin's password (default: a new one)
             strict: commits wait while there is no standby (default: false)
             auto_start: start the database (default: true)
@@ -1049,8 +1053,8 @@ class BuiltInJobs(Generic[R]):
         Copy a running PostgreSQL server into a stopped database. The first call copies the source.
         Each call catches up, and returns `{behind}`. With `finish`, the job follows the source
         until you have shut it down, starts the database, and returns `{until}`, the position of the
-        source's last record. Only a replication slot is created on the source. A dry run lists all
-        obstacles.
+        source's last record. Only a replication slot is created on the source. A database without
+        `access` gets rules that reject the source's superusers. A dry run lists all obstacles.
 
         Args:
             db_name: the database's name
@@ -1169,8 +1173,8 @@ class BuiltInJobs(Generic[R]):
             time: a time with its zone, such as 2026-11-21T14:01:59+01:00, or latest
             from_: with `time`: the database whose backups are used (default: db_name)
             restore_type: ConfD's types all do the same
-            force: also if db_stop could not reach every instance, or if the database is held and no
-                instance has data (default: false)
+            force: also if db_stop could not reach every instance, if `latest` lacks the newest
+                commits, or if the database is held and no instance has data (default: false)
             timeout: seconds to wait for the instances; the change stays afterwards (default: 600)
         """
     def db_resume_nodes(
