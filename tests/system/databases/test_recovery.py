@@ -143,7 +143,9 @@ def test_a_restore_without_keys_gives_the_superuser_a_new_password(make_site, tm
     database = site.create()
     database.sql("insert into numbers values (1)")
     first, second = site.nodes
-    offline_command("backup", "--data", first.data, "--to", tmp_path / "backup", "--without-secrets")
+    offline_command(
+        "backup", "--data", first.data, "--to", tmp_path / "backup", "--without-secrets"
+    )
     site.kill_node(first, second)
     shutil.rmtree(first.data)
     place = ["--listen", first.address, "--node-id", str(first.id), "--name", first.name]

@@ -15,7 +15,11 @@ from whole_site.site import DEADLINE, eventually
 def back_up(site, node, with_files):
     """operating.md, "Back up". Returns the file."""
     archive = site.cluster.folder / f"{site.unique('backup')}.tar"
-    options = ["--passphrase-file", site.cluster.password_file, *["--files=false"] * (not with_files)]
+    options = [
+        "--passphrase-file",
+        site.cluster.password_file,
+        *["--files=false"] * (not with_files),
+    ]
     _tiebeamd("backup", "--data", node.data, "--to", archive, *options)
     return archive
 
