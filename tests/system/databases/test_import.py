@@ -312,6 +312,8 @@ def test_imported_data_survives_a_failover_a_backup_a_restore_and_an_upgrade(mak
         assert not writers.lost()
 
         shop.exec("db_stop").check()
+        # Debian's pgBackRest does not support the new version.
+        site.cluster.output("remote_volume_remove", remote_volume_name="depot")
         shop.exec("db_configure", version="17").check()
         shop.exec("db_start").check()
         assert not writers.lost() and shop.setting("server_version").startswith("17")

@@ -115,8 +115,8 @@ def test_a_restored_cluster_is_silent_until_its_feed_is_set(make_cluster, receiv
     assert "feed ops is paused: tiebeam feed set ops" in back_up(cluster, tiebeamd)()
     cluster.client, sent = cluster.connect(), len(receiver.posts)
     job = cluster.client.config_set("app/x", 2).job_id
-    feed = {"to": receiver.url, "what": {"kinds": ["modify"]}}
-    cluster.output("cluster_apply", definition={"feeds": {"ops": feed}})
+    feeds = {"ops": {"to": {"$secret": "url"}, "what": {"kinds": ["modify"]}}}
+    cluster.output("cluster_apply", definition={"feeds": feeds}, secrets={"url": receiver.url})
     assert "has paused the feed ops" in str(cluster.output("cluster_info")["health"])
     # The master looks for new records four times a second.
     time.sleep(2)

@@ -3,11 +3,11 @@
 import shutil
 
 
-def back_up(cluster, tiebeamd):
+def back_up(cluster, tiebeamd, *flags):
     """Returns a function that restores the first node, and returns what `restore` printed."""
     node = cluster.nodes[0]
     options = [cluster.folder / "backup.tar", "--passphrase-file", cluster.password_file]
-    tiebeamd("backup", "--data", node.data, "--to", *options)
+    tiebeamd("backup", "--data", node.data, "--to", *options, *flags)
 
     def restore():
         node.kill9()

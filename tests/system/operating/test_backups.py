@@ -88,6 +88,7 @@ def test_messages_after_a_second_disaster_have_new_ids(make_cluster, tiebeamd, f
     def ids_of_changes():
         receiver.posts.clear()
         client = cluster.connect()
+        client.jobs.feed_set(name="hook")
         jobs = [client.config_set("app/x", value).job_id for value in range(10)]
         return {receiver.about(job)["id"] for job in jobs}
 

@@ -26,7 +26,7 @@ def test_a_restore_keeps_the_last_copies_of_files(make_cluster, tiebeamd):
     add_bucket(cluster, "models")
     for path in ("models/same", "models/changed"):
         put(cluster, node, path, path.encode())
-    restore = back_up(cluster, tiebeamd)
+    restore = back_up(cluster, tiebeamd, "--files=false")
     add_bucket(cluster, "later")
     newer = {"models/changed": b"1", "models/a/new": b"2", "later/new": b"3"}
     for path, content in newer.items():

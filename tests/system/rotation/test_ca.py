@@ -274,7 +274,7 @@ class TestWithOneNodeAndWithThree:
         assert "cert_update" in rotation.refusal("finish")
         install(new, ca=rotation.pem)
         assert "cert_update" in rotation.refusal("finish")
-        install(new)
+        install(new, ca=None)
         last = cluster.client.config_set("app/a", 2).revision
         take("finish")
         cluster.exec("config_undo", revision=last - 1)
