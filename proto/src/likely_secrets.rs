@@ -73,7 +73,7 @@ fn is_name_of_secret(key: &str) -> bool {
 /// As in a JDBC URL or an ADO.NET connection string.
 fn has_password_option(text: &str) -> bool {
     let mut options = text.split(['?', '&', ';']).skip(1).filter_map(|it| it.split_once('='));
-    options.any(|(name, value)| name.eq_ignore_ascii_case("password") && is_literal(value))
+    options.any(|(name, value)| name.trim().eq_ignore_ascii_case("password") && is_literal(value))
 }
 
 /// Spring and shells write `${NAME}` for a secret that comes from elsewhere.
@@ -85,7 +85,9 @@ fn is_literal(text: &str) -> bool {
 fn is_url_with_password(text: &str) -> bool {
     let is_end = |letter: char| letter == '/' || letter.is_whitespace();
     let authority = text.split_once("://").and_then(|(_, rest)| rest.split(is_end).next());
-    let login = authority.and_then(|it| it.rsplit_once('@')?.0.split_once(':'));
+    // Go's MySQL driver has no scheme.
+    let login = authority.and_then(|it| it.rsplit_once('@')).or(text.split_once("@tcp("));
+    let login = login.and_then(|(login, _)| login.split_once(':'));
     login.is_some_and(|(_, password)| is_literal(password))
 }
 
@@ -176,11 +178,25 @@ fn has_secret_setting(text: &str) -> bool {
     };
     text.lines().filter(|line| !line.trim_start().starts_with('#')).any(|line| {
         let mut fields = line.split([',', ';', '&', '?']);
+        // A command line and libpq's connection string have spaces between their settings.
+        let mut words = line.split_whitespace().filter(|word| word.contains('='));
         is_url_with_password(line)
+            || words.any(is_secret)
             || fields.any(|field| {
                 is_secret(field) || field.split('{').skip(1).any(is_secret) && !field.contains("${")
             })
     })
+}
+
+/// The name that says what a key holds. That of its map decides for `password/prod`, and for all
+/// keys of `passwords` or `secrets`.
+pub fn deciding_key<'a>(parent: &'a str, key: &'a str) -> &'a str {
+    match parent {
+        "passwords" => "password",
+        "secrets" => "secret",
+        _ if stem(key).is_empty() => parent,
+        _ => key,
+    }
 }
 
 /// Whether the value at this key is a likely secret in clear, or has one.
@@ -199,7 +215,10 @@ fn has_secret(name: Name, value: &Value) -> bool {
         Value::Number(number) => name != Name::Ordinary && name.fits(&number.to_string()),
         Value::Array(items) => items.iter().any(|item| has_secret(name, item)),
         Value::Object(members) if !is_hidden_secret(value) => {
-            members.iter().any(|(key, member)| looks_secret(key, member))
+            // Kubernetes and Helm list variables as `{name, value}`.
+            let variable = value["name"].as_str().zip(members.get("value"));
+            let members = members.iter().map(|(key, member)| (key.as_str(), member));
+            members.chain(variable).any(|(key, member)| looks_secret(key, member))
         }
         _ => false,
     }
@@ -232,6 +251,18 @@ mod tests {
             ("data", json!(r#"{"db":{"password":"x"}}"#), true),
             ("data", json!("a: https://a.test/\nb: amqp://shop:word@mq/"), true),
             ("data", json!("password: 12345678"), true),
+            ("dsn", json!("host=db user=shop password=x dbname=shop"), true),
+            ("dsn", json!("shop:word@tcp(db:3306)/shop"), true),
+            ("dsn", json!("Server=db; User Id=sa; Password=$x"), true),
+            ("cmd", json!("mysql -uroot --password=x"), true),
+            ("JAVA_OPTS", json!("-Xmx1g -Ddb.password=x"), true),
+            ("env", json!([{"name": "DB_PASSWORD", "value": "x"}]), true),
+            (deciding_key("password", "prod"), json!("x"), true),
+            (deciding_key("passwords", "alice"), json!("x"), true),
+            (deciding_key("password", "policy"), json!("x"), false),
+            ("dsn", json!("shop@tcp(db:3306)/shop"), false),
+            ("cmd", json!("mysql --password=$WORD --password-file=/etc/word --user=x"), false),
+            ("env", json!([{"name": "DB_HOST", "value": "x"}, {"name": "DB_PASSWORD"}]), false),
             ("db.password.0", json!("x"), true),
             ("DB_PASSWORD_PROD", json!("x"), true),
             ("apiTokenStaging2", json!("x"), true),

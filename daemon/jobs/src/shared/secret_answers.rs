@@ -18,7 +18,7 @@ use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{ConfigPath, ConfigTree, State, feature_level};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::error::shown;
-use tiebeam_proto::likely_secrets::looks_secret;
+use tiebeam_proto::likely_secrets::{deciding_key, looks_secret};
 use tiebeam_proto::limits::VALUE_PATH_BYTES_MAX;
 use tiebeam_proto::record::is_hidden_secret;
 
@@ -153,8 +153,7 @@ fn collect_guesses<'a>(at: ConfigPath, value: &'a Value, found: &mut Vec<(Config
         _ => {
             let mut names = at.as_str().rsplit('/');
             let key = names.next().unwrap_or_default();
-            let key = if names.next() == Some("secrets") { "secret" } else { key };
-            if looks_secret(key, value) {
+            if looks_secret(deciding_key(names.next().unwrap_or_default(), key), value) {
                 found.push((at, value));
             }
         }
