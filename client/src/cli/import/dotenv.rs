@@ -103,6 +103,12 @@ impl Reader {
         while let Some(letter) = letters.next() {
             let rest = letters.as_str();
             let escaped = rest.chars().next().filter(|_| letter == '\\');
+            if matches!((raw.quote, escaped), (None, Some('$')) | (Some('\''), Some('\\'))) {
+                return Err(
+                    "has a backslash that a shell and python-dotenv read differently: use \
+                            double quotes, with `\\$` for `$` and `\\\\` for each backslash",
+                );
+            }
             if let Some(meant) = escaped.and_then(|next| raw.unescape(next)) {
                 value.push(meant);
                 letters.next();
@@ -197,6 +203,9 @@ mod tests {
             ("pa$word$", Some("pa$word$")),
             (r#""pa\$\$A \${A}""#, Some("pa$$A ${A}")),
             (r#""C:\apps\bin\\n\n""#, Some("C:\\apps\\bin\\n\n")),
+            (r"a\$A", None),
+            (r"'\\srv\share'", None),
+            (r"'C:\apps'", Some(r"C:\apps")),
             ("${HOME}", None),
             ("${LATER}", None),
             ("${NONE:-${A}}", None),
