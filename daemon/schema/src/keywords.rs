@@ -37,6 +37,17 @@ pub fn without_effect(schema: &Value) -> Vec<&str> {
     all.filter(|(keyword, value)| !has_effect(keyword, value)).map(|it| it.0.as_str()).collect()
 }
 
+/// Whether a part of the schema marks a secret, and gives a text for it.
+pub fn spells_out_secret(schema: &Value) -> bool {
+    let has_text = |part: &Map<String, Value>, keyword: &str| {
+        part.get(keyword).and_then(Value::as_str).is_some_and(|text| !text.is_empty())
+    };
+    parts(schema).into_iter().any(|part| {
+        part.get("secret") == Some(&Value::Bool(true))
+            && (has_text(part, "default") || has_text(part, "const"))
+    })
+}
+
 /// Whether a part of the schema has a `format`.
 pub fn has_format(schema: &Value) -> bool {
     parts(schema).iter().any(|part| part.contains_key("format"))

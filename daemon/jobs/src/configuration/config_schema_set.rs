@@ -74,6 +74,10 @@ fn secret_paths(params: &Params) -> Result<Vec<ConfigPath>, RpcError> {
 }
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
+    if Args::read(params).schema.is_some_and(keywords::spells_out_secret) {
+        let why = "a secret has a `default` or `const`, and a schema is stored in clear";
+        return Err(RpcError::invalid("schema", why).hint("leave it out, and set the value"));
+    }
     check_app_path(params)?;
     secret_paths(params)?;
     match Args::read(params).schema {
