@@ -176,6 +176,32 @@ def test_a_float_in_a_secret_stays_a_float(cluster, path):
     assert not cluster.client.info(again.job_id).get("change")
 
 
+def test_the_job_also_drops_the_line_end(cluster, shell, path, tmp_path):
+    (file := tmp_path / "word").write_text("word\n")
+    shell(f"config_set path: {path} value: '{{< {file}}}' secrets: '[{path}]'")
+    assert revealed(cluster, path) == "word"
+
+
+def test_an_empty_word_replaces_no_secret(cluster, shell, path):
+    cluster.client.config_set(f"{path}/sealed", "word", secret=True)
+    assert "the secret is empty" in shell(f"config set {path}/sealed ''", 2)
+    shell(f"config set {path}/clear ''")
+    assert revealed(cluster, path) == {"clear": "", "sealed": "word"}
+
+
+def test_a_flag_after_two_dashes_is_no_part_of_the_value(cluster, shell, path):
+    assert "put the flags before" in shell(f"config set {path} -- -Xk9z --secret", 2)
+    shell(f"config set {path} -- -v --fast")
+    assert revealed(cluster, path) == "-v --fast"
+
+
+def test_a_schema_cannot_spell_a_secret_out(shell, path):
+    schema = "'{properties: {pw: {secret: true, default: %s}}}'"
+    line = f"config_schema_set path: {path} schema: {schema}"
+    assert "a schema is stored in clear" in shell(line % "hunter2", 2)
+    shell(line % '""')
+
+
 def random_words(count):
     """Quoted words, lists, maps and files are YAML on purpose, and null sets no variable."""
     words = {}

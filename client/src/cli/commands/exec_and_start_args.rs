@@ -148,9 +148,14 @@ impl JobInvocationArgs {
         send: impl Fn(&blocking::Client, &str, Value) -> Result<T, Error>,
     ) -> Result<T, CliError> {
         let (name, words) = self.job_name_and_param_words()?;
-        let mut contents = CachingArgumentFileReader::default();
+        let mut contents: Box<dyn file_placeholders::ArgumentFileReader> = match name {
+            "config_set" | "config_merge" | "config_change" => {
+                Box::new(file_placeholders::WithoutLineEnd::default())
+            }
+            _ => Box::new(CachingArgumentFileReader::default()),
+        };
         let mut attempt = |session: &mut CliSession, name: &str, words: &[String]| {
-            let params = self.params(session, name, words, &mut contents)?;
+            let params = self.params(session, name, words, &mut *contents)?;
             Ok(send(&session.client()?, name, params)?)
         };
         let bare = words.iter().take_while(|word| job_params::is_bare_word(word));
@@ -193,7 +198,7 @@ impl JobInvocationArgs {
         session: &mut CliSession,
         name: &str,
         words: &[String],
-        contents: &mut CachingArgumentFileReader,
+        contents: &mut dyn file_placeholders::ArgumentFileReader,
     ) -> Result<Value, CliError> {
         let needs_declaration = words.first().is_some_and(|word| job_params::is_bare_word(word))
             || !self.flags.is_empty()

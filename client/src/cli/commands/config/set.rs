@@ -53,7 +53,22 @@ pub struct ConfigSetCommand {
 }
 
 impl ConfigSetCommand {
-    fn read_value(&self) -> Result<Value, CliError> {
+    /// A value that begins with `-` needs `--` before it, and all later words then belong to it.
+    fn refuse_swallowed_flag(&self) -> Result<(), CliError> {
+        let own = <Self as clap::Args>::augment_args(clap::Command::new("set"));
+        let is_own = |name: &&str| own.get_arguments().any(|it| it.get_long() == Some(name));
+        let names = self.value.iter().skip(1).filter_map(|word| word.strip_prefix("--"));
+        match names.filter_map(|name| name.split('=').next()).find(is_own) {
+            None => Ok(()),
+            Some(name) => Err(CliError::usage_with_hint(
+                format!("--{name} would become a part of VALUE"),
+                "put the flags before `--`, or put quotes around the whole value",
+            )),
+        }
+    }
+
+    fn read_value(&self, session: &mut CliSession) -> Result<Value, CliError> {
+        self.refuse_swallowed_flag()?;
         let word = self.value.join(" ");
         let is_secret = self.flags.secret.as_ref().is_some_and(Vec::is_empty);
         let parsed = job_params::parse_value("VALUE", &self.value);
@@ -73,7 +88,12 @@ impl ConfigSetCommand {
         let value = value.transpose().map_err(|error| {
             CliError::usage_with_hint(error.to_string(), "--string stores VALUE as it is")
         })?;
-        if is_secret && !is_quoted && value.as_ref().is_some_and(|it| it == "") {
+        let mut holds_secret = || {
+            let stored = session.client().ok().and_then(|it| it.config_get(&self.path).ok());
+            stored.as_ref().is_some_and(is_hidden_secret)
+        };
+        if !is_quoted && value.as_ref().is_some_and(|it| it == "") && (is_secret || holds_secret())
+        {
             return Err(CliError::usage_with_hint(
                 "the secret is empty",
                 "if you mean that, write '\"\"'",
@@ -115,7 +135,7 @@ impl ConfigSetCommand {
     }
 
     pub(super) fn run(mut self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
-        let value = self.read_value()?;
+        let value = self.read_value(session)?;
         let mut params = params_without_nulls([
             ("path", json!(self.path)),
             ("expect_revision", json!(self.expect_revision)),
