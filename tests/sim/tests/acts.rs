@@ -11,6 +11,7 @@ mod bystanders;
 mod callers;
 mod clock;
 mod command_digest;
+mod fleet;
 mod ledger;
 mod machine;
 mod machines_property;

@@ -73,6 +73,8 @@ pub struct Outset {
     /// The manual's exception: a machine with an earlier job's drain goes first, and is not listed.
     out_of_service: Vec<&'static str>,
     drained_by_person: Vec<&'static str>,
+    /// The machines with a reason that no job may lift, and their requests so far.
+    put_aside: Vec<(&'static str, u64)>,
 }
 
 impl Outset {
@@ -89,13 +91,19 @@ impl Outset {
                 one.is_in_service(called_us) && one.quirks.is_some_and(Quirks::recovers)
             }),
             out_of_service: those(&|one: &Machine| {
-                one.drain.as_deref().is_some_and(|it| {
-                    parse_drain_job_id(it).is_none() || one.is_silent && is_still_dead("down*", it)
-                })
+                !one.has_lasting_reason()
+                    && one.drain.as_deref().is_some_and(|it| {
+                        parse_drain_job_id(it).is_none()
+                            || one.is_silent && is_still_dead("down*", it)
+                    })
             }),
             drained_by_person: those(&|one: &Machine| {
                 one.drain.as_deref().is_some_and(|it| it.ends_with(BAD_DIMM))
             }),
+            put_aside: those(&|one: &Machine| one.has_lasting_reason())
+                .into_iter()
+                .map(|name| (name, site.machines[name].requests))
+                .collect(),
         }
     }
 
@@ -104,10 +112,15 @@ impl Outset {
         for name in &self.drained_by_person {
             let machine = &site.machines[*name];
             let is_kept = machine.has_lasting_reason();
-            if machine.visit.is_some() {
+            if self.is_rollout || machine.visit.is_some() {
                 site.count("a person's drain is met");
             }
             site.promise(is_kept, "a person's drain is lifted");
+        }
+        for &(name, requests) in self.put_aside.iter().filter(|_| self.is_rollout) {
+            let is_spared = site.machines[name].requests == requests;
+            site.count("a rollout meets a machine that is put aside");
+            site.promise(is_spared, "a rollout sends a request to a machine that is put aside");
         }
         if self.is_rollout && !is_cancelled {
             self.check_rollout(site, job);

@@ -89,6 +89,7 @@ impl SimulatedSite {
         let device = job.direct_device_action().unwrap().device.as_str();
         self.trace(format!("job {sequence}: {key} arrives for {device}"));
         self.count("request");
+        self.machine(device).requests += 1;
         if key.ends_with("-on") && job.cancel.is_some() {
             self.count("switched on after a cancel");
         }

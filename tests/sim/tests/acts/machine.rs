@@ -59,6 +59,8 @@ pub struct Machine {
     /// A machine without quirks fails at random.
     pub quirks: Option<Quirks>,
     pub visit: Option<Visit>,
+    /// The requests that have arrived for it, including those to Slurm.
+    pub requests: u64,
 }
 
 impl SimulatedSite {
@@ -177,7 +179,8 @@ impl SimulatedSite {
         self.current_boot(node)
             .ok_or_else(|| FailureKind::Failed.into_failure("the member is down"))?;
         if survey.question == DeviceProbeOperation::Slurm {
-            return Ok(DEVICES.map(|name| (name.to_owned(), self.slurm_report(name))).into());
+            let names = self.machines.keys().copied();
+            return Ok(names.map(|name| (name.to_owned(), self.slurm_report(name))).collect());
         }
         let targets = survey.targets.iter();
         Ok(targets

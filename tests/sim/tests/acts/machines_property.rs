@@ -7,13 +7,15 @@
 //!
 //! A case reboots machines from `quirks`, disturbs the job, and repeats it while it fails. Every
 //! fourth case is one rollout from `bystanders` instead. That module and `promises` have the
-//! checks, which apply to all cases.
+//! checks, which apply to all cases. `fleet` has further cases, for the default limits and for machines
+//! that a person has put aside.
 //!
 //! `TIEBEAM_MACHINES_FACTOR` multiplies the number of cases.
 
 use super::bystanders::{self, BAD_DIMM, MACHINES, Outset};
 use super::callers::{END_US, kwargs};
 use super::clock::SECOND;
+use super::fleet;
 use super::ledger::Counts;
 use super::machine::Phase;
 use super::quirks::{DOWN_S, Quirks, UP_S};
@@ -29,9 +31,10 @@ use tiebeam_proto::Outcome;
 const CASES: u64 = 100;
 const TRIES: usize = 3;
 /// Events without which a promise would hold trivially.
-const REQUIRED_EVENTS: [&str; 11] = [
+const REQUIRED_EVENTS: [&str; 12] = [
     "a person's drain is met",
     "a rollout begins a machine that is out of service",
+    "a rollout meets a machine that is put aside",
     "cancelled after the gentle step",
     "gentle step skipped",
     "ok after a slow shutdown",
@@ -147,44 +150,65 @@ async fn run_case(sim: Sim) {
     }
 }
 
+fn seeds(cases: u64) -> std::ops::Range<u64> {
+    let factor: u64 =
+        std::env::var("TIEBEAM_MACHINES_FACTOR").map_or(1, |text| text.parse().unwrap());
+    let first = tiebeam_testkit::seed(0);
+    first..first + cases * factor
+}
+
+/// Runs a case for each seed, and reports all broken promises and missing events.
+fn check_cases(seeds: Vec<u64>, required_events: &[&str], run: impl Fn(u64) -> Sim) {
+    let mut all = Counts::new();
+    let mut passed = 0_u64;
+    let mut broken = BTreeMap::<&str, Vec<u64>>::new();
+    for &seed in &seeds {
+        let sim = run(seed);
+        let ledger = std::mem::take(&mut sim.site().ledger);
+        let invariant = ledger.broken.as_ref().map(|_| "an invariant of all acts is broken");
+        passed += u64::from(ledger.broken_promises.is_empty() && invariant.is_none());
+        for what in ledger.broken_promises.iter().copied().chain(invariant) {
+            if !broken.contains_key(what) {
+                println!("Seed {seed}: {what}\n{}\n", ledger.story());
+            }
+            broken.entry(what).or_default().push(seed);
+        }
+        for (what, count) in ledger.close().unwrap_or_default() {
+            *all.entry(what).or_default() += count;
+        }
+    }
+    all.iter().for_each(|(what, count)| println!("{count:>8} {what}"));
+    println!("{passed:>8} of {} cases pass", seeds.len());
+    for (what, seeds) in &broken {
+        println!("{:>8} BROKEN: {what}; {:?}", seeds.len(), &seeds[..seeds.len().min(5)]);
+    }
+    assert!(broken.is_empty(), "TIEBEAM_SEED begins with a listed case: {:?}", broken.keys());
+    let missed = Vec::from_iter(required_events.iter().filter(|it| !all.contains_key(**it)));
+    assert!(missed.is_empty(), "this never happened: {missed:?}");
+}
+
 mod seeded {
     use super::*;
 
     #[test]
     fn only_fit_machines_return_to_service() {
-        let factor: u64 =
-            std::env::var("TIEBEAM_MACHINES_FACTOR").map_or(1, |text| text.parse().unwrap());
-        let first = tiebeam_testkit::seed(0);
-        let mut all = Counts::new();
-        let mut passed = 0_u64;
-        let mut broken = BTreeMap::<&str, Vec<u64>>::new();
         // In case 485, Slurm is asked just after an election.
-        for seed in (first..first + CASES * factor).chain([485]) {
+        check_cases(seeds(CASES).chain([485]).collect(), &REQUIRED_EVENTS, |seed| {
             let sim = Sim::new(setup::state(), seed, None);
             match seed % 4 {
                 0 => sim.run(run_case_with_bystander(sim.clone(), seed / 4)),
                 _ => sim.run(run_case(sim.clone())),
             }
-            let ledger = std::mem::take(&mut sim.site().ledger);
-            let invariant = ledger.broken.as_ref().map(|_| "an invariant of all acts is broken");
-            passed += u64::from(ledger.broken_promises.is_empty() && invariant.is_none());
-            for what in ledger.broken_promises.iter().copied().chain(invariant) {
-                if !broken.contains_key(what) {
-                    println!("Seed {seed}: {what}\n{}\n", ledger.story());
-                }
-                broken.entry(what).or_default().push(seed);
-            }
-            for (what, count) in ledger.close().unwrap_or_default() {
-                *all.entry(what).or_default() += count;
-            }
-        }
-        all.iter().for_each(|(what, count)| println!("{count:>8} {what}"));
-        println!("{passed:>8} of {} cases pass", CASES * factor + 1);
-        for (what, seeds) in &broken {
-            println!("{:>8} BROKEN: {what}; {:?}", seeds.len(), &seeds[..seeds.len().min(5)]);
-        }
-        assert!(broken.is_empty(), "TIEBEAM_SEED begins with a listed case: {:?}", broken.keys());
-        let missed = Vec::from_iter(REQUIRED_EVENTS.iter().filter(|it| !all.contains_key(**it)));
-        assert!(missed.is_empty(), "this never happened: {missed:?}");
+            sim
+        });
+    }
+
+    #[test]
+    fn a_restart_stops_early_and_spares_what_is_put_aside() {
+        check_cases(seeds(fleet::CASES).collect(), &fleet::REQUIRED_EVENTS, |seed| {
+            let sim = setup::site_with_fleet(seed);
+            sim.run(fleet::run_case(sim.clone(), seed));
+            sim
+        });
     }
 }

@@ -69,7 +69,7 @@ impl SimulatedSite {
         let inputs = json!(call.params).to_string();
         let master = (self.master, state.term);
         let submission =
-            call.build_submission(state, master, Default::default(), Some(inputs.clone()));
+            call.build_submission(state, master, call.params.clone(), Some(inputs.clone()));
         let answer =
             job_call_admission::to_submit_outcome(self.apply(Body::Submit(Box::new(submission))));
         let JobSubmitOutcome::Started(started) = answer else { panic!("{job}: {answer:?}") };

@@ -146,6 +146,7 @@ impl Request {
             DeviceActionRequest::Slurm { change, reason, .. } => {
                 output = self.sim.site().change_drain(name, *change, reason);
             }
+            DeviceActionRequest::Power(BmcPowerAction::Off) if quirks.ignores_off => {}
             _ if is_ignored => {}
             step => take_effect(&mut self.sim.site(), name, step),
         }

@@ -21,7 +21,7 @@ pub struct Visit {
     pub began_us: u64,
     is_repeat: bool,
     resumes: bool,
-    /// Whether the call's ladder and feature level allow the step `shutdown`.
+    /// Whether the call's job, ladder and feature level allow the step `shutdown`.
     is_gentle: bool,
     was_sick_in_service: bool,
     had_foreign_reason: bool,
@@ -54,7 +54,7 @@ impl SimulatedSite {
             began_us: now_us,
             is_repeat: machine.visit.is_some_and(|earlier| earlier.has_failed),
             resumes: params["resume"] == true,
-            is_gentle: is_upgraded && params["ladder"].is_null(),
+            is_gentle: is_upgraded && params["ladder"].is_null() && params["to"].is_null(),
             was_sick_in_service: machine.drain.is_none() && !machine.passes_check(now_us),
             had_foreign_reason: machine.has_lasting_reason(),
             ..Visit::default()

@@ -26,6 +26,8 @@ pub struct Quirks {
     pub reboot_fails: bool,
     pub ignores_button: bool,
     pub lacks_soft_off: bool,
+    /// Whether its BMC accepts `off`, and leaves the power on.
+    pub ignores_off: bool,
     /// Whether the sender of a cycle or a shutdown dies before it switches the power on.
     pub breaks_cycle: bool,
     /// Seconds of a shutdown during which it still answers.
@@ -49,6 +51,7 @@ impl Quirks {
             reboot_fails: site.one_in(2),
             ignores_button: site.one_in(4),
             lacks_soft_off: site.one_in(10),
+            ignores_off: false,
             breaks_cycle: site.one_in(4),
             lingers_s: site.pick(&[0, 1, 8]),
             stops_s: site.pick(&[Some(1), Some(5), Some(15), Some(slow_s), None]),

@@ -1,8 +1,10 @@
 //! The State that every seed begins with: three voters, six devices, a PDU and a few programs.
 
 use super::callers::kwargs;
-use super::machine::{DEVICES, VOTERS};
+use super::fleet::FLEET;
+use super::machine::{DEVICES, Machine, VOTERS};
 use super::member::KICK;
+use super::quirks::{DOWN_S, UP_S};
 use super::site::Sim;
 use serde_json::{Value, json};
 use std::sync::{Arc, LazyLock};
@@ -24,10 +26,27 @@ pub fn state() -> Arc<State> {
         let mut state = fixture::single_node_state();
         VOTERS[1..].iter().for_each(|node| add_voter(&mut state, *node));
         let sim = Sim::new(Arc::new(state), 0, None);
-        sim.run(register(sim.clone()));
+        sim.run(register(sim.clone(), setup_calls()));
         sim.site().state.clone()
     });
     STATE.clone()
+}
+
+/// A site that also has the machines of `FLEET`.
+pub fn site_with_fleet(seed: u64) -> Sim {
+    static STATE: LazyLock<Arc<State>> = LazyLock::new(|| {
+        let calls = FLEET.map(|name| {
+            let fields = json!({"devices": name, "profile": "all-alike",
+                "ssh": {"credential": "a"}, "down_s": DOWN_S, "up_s": UP_S});
+            ("device_set", fields)
+        });
+        let sim = Sim::new(state(), 0, None);
+        sim.run(register(sim.clone(), Vec::from(calls)));
+        sim.site().state.clone()
+    });
+    let sim = Sim::new(STATE.clone(), seed, None);
+    sim.site().machines.extend(FLEET.map(|name| (name, Machine::default())));
+    sim
 }
 
 fn add_voter(state: &mut State, node: u32) {
@@ -58,8 +77,8 @@ fn add_voter(state: &mut State, node: u32) {
     fixture::apply_next_entry(state, Body::RunOnce(Box::new(entry)));
 }
 
-async fn register(sim: Sim) {
-    for (job, params) in setup_calls() {
+async fn register(sim: Sim, calls: Vec<(&'static str, Value)>) {
+    for (job, params) in calls {
         sim.site().start("admin", job, kwargs(params)).unwrap();
         sim.wait_until(u64::MAX, |site| site.state.jobs.is_empty()).await;
     }
