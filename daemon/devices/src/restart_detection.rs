@@ -25,6 +25,18 @@ pub enum DeviceRestartOutcome {
     Off,
 }
 
+/// Compares two outputs of a command for the boot id, whose lines are joined by ` | `. The last
+/// line is the id, and an extra line may be a warning. If only other lines differ, they may be a
+/// warning or a part of the id, so the result is `None`, as without an id.
+pub fn is_same_boot(before: Option<&String>, now: Option<&String>) -> Option<bool> {
+    let [before, now] = [before?, now?].map(|text| Vec::from_iter(text.split(" | ")));
+    let has_all = |more: &[&str], fewer: &[&str]| fewer.iter().all(|line| more.contains(line));
+    match has_all(&before, &now) || has_all(&now, &before) {
+        false if before.last() == now.last() => None,
+        is_same => Some(is_same),
+    }
+}
+
 /// Tracks the polls after a restart request, to detect its outcome.
 #[derive(Debug)]
 pub struct DeviceRestartTracker<'a> {
@@ -64,7 +76,7 @@ impl<'a> DeviceRestartTracker<'a> {
         status: &MachinePowerAndBootStatus,
         after_s: u64,
     ) -> Option<DeviceRestartOutcome> {
-        let is_same_boot = self.before.boot.as_ref().zip(status.boot.as_ref()).map(|(a, b)| a == b);
+        let is_same_boot = is_same_boot(self.before.boot.as_ref(), status.boot.as_ref());
         let is_silent = self.track_unresponsive_polls(status, after_s);
         let is_reinstalled = status.host_key.is_some() && status.host_key != self.before.host_key;
         if is_silent

@@ -21,6 +21,8 @@ const IS_MOUNTED: &str = concat!(
     r#"cd -P "$1" || exit 1; grep -qF " $(pwd -P | sed 's/ /\\040/g') " /proc/mounts || "#,
     r#"{ echo "$1 is not a mountpoint"; exit 1; }"#
 );
+/// Prints the last lines of `$a` in the form that `is_same_boot` reads.
+const JOIN_LINES: &str = r#"echo "$a" | tail -n 5 | sed '$!s/$/ |/'"#;
 /// The exit status of a program that `timeout` killed.
 const KILLED: &str = "137";
 
@@ -32,7 +34,11 @@ fn shell_command_for_check(target: &Target, check: &CheckKind) -> Option<String>
     let boot_id = target.ssh.as_ref().map_or(&[][..], |config| &config.boot_id);
     let first_word = |file: &str| format!("read a b </proc/{file} && echo $a");
     Some(match check {
-        CheckKind::Boot if !boot_id.is_empty() => super::quote_command_line(boot_id),
+        CheckKind::Boot if !boot_id.is_empty() => {
+            // Only a failure's message needs standard error, which is no part of the id.
+            let command = super::quote_command_line(boot_id);
+            format!(r#"a=$({command} 2>/dev/null) || {{ {command}; exit 1; }}; {JOIN_LINES}"#)
+        }
         CheckKind::Boot => first_word("sys/kernel/random/boot_id"),
         CheckKind::Uptime => first_word("uptime"),
         CheckKind::Load => first_word("loadavg"),

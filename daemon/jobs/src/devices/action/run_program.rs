@@ -9,6 +9,7 @@ use serde_json::json;
 use tiebeam_core::device_action_state::DeviceCommandExecutionFlags;
 use tiebeam_devices::check;
 use tiebeam_devices::probe_action_request::DeviceActionRequest;
+use tiebeam_devices::restart_detection::is_same_boot;
 use tiebeam_devices::site_program::SiteProgramRunLocation;
 
 /// Number of trailing bytes of the program's output that the job's result includes. The command's
@@ -88,7 +89,7 @@ async fn wait_for_new_host_key(
             return Ok(Some(key));
         }
         let now = machine.probe_status().await?.boot;
-        if now.is_some() && now != boot
+        if now.is_some() && is_same_boot(boot.as_ref(), now.as_ref()) != Some(true)
             || machine.now_s() >= began_s + machine.device.entry.boot_timeout_s()
         {
             return Ok(None);

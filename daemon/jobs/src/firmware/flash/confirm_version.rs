@@ -12,6 +12,7 @@ use tiebeam_devices::firmware::flash_outcome::{
     AGREEING_POLLS, ObservedFirmwareVersion, STALE_VERSION_POLLS,
 };
 use tiebeam_devices::probe_action_request::{BmcPowerAction, DeviceActionRequest};
+use tiebeam_devices::restart_detection::is_same_boot;
 use tiebeam_devices::signs_of_life::Sign;
 
 /// The key under which a job records the sign of life that has stayed away, if any.
@@ -98,7 +99,7 @@ async fn unconfirmed_reason(
         if !status.is_up() {
             return Ok(Some(Sign::Up.absence().to_owned()));
         }
-        if operation.old_boot.is_some() && status.boot == operation.old_boot {
+        if is_same_boot(operation.old_boot.as_ref(), status.boot.as_ref()) == Some(true) {
             return Ok(Some("its boot id is the one from before the restart".to_owned()));
         }
     }

@@ -19,6 +19,7 @@ use tiebeam_devices::probe_action_request::{
     BmcFirmwareUpdateOperation, BmcPowerAction, DeviceActionRequest,
 };
 use tiebeam_devices::reboot_escalation_step::RebootEscalationStep;
+use tiebeam_devices::restart_detection::is_same_boot;
 use tiebeam_proto::Outcome;
 
 /// Prefix of the error for a task that failed after its write appeared to be complete.
@@ -171,7 +172,7 @@ async fn wait_until_restart_ready(
         } else {
             let status = operation.machine.probe_status().await?;
             let has_restarted =
-                before.boot.as_ref().zip(status.boot.as_ref()).is_some_and(|(a, b)| a != b);
+                is_same_boot(before.boot.as_ref(), status.boot.as_ref()) == Some(false);
             let is_done = has_restarted && image.required_restart() == FirmwareRestartKind::Host
                 || before.has_power_state("off")
                     && image.required_restart() != FirmwareRestartKind::Outlet;
@@ -376,7 +377,8 @@ async fn wait_until_down(
     loop {
         let (is_down, timeout_s) = match boot {
             Some(_) => (
-                operation.machine.probe_status().await?.boot.as_ref() != boot,
+                is_same_boot(boot, operation.machine.probe_status().await?.boot.as_ref())
+                    != Some(true),
                 entry.shutdown_timeout_s(),
             ),
             None => (operation.poll_bmc().await?.has_power_state("off"), entry.boot_timeout_s()),
