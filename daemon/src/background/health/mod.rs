@@ -163,10 +163,12 @@ pub fn cluster_problems(engine: &Engine) -> Vec<Problem> {
         .for_each(|(key, text)| add(Problem::new(key, text)));
     let holders = state.locks_in_doubt().count();
     if holders > 0 {
-        add(Problem::new(
-            "locks_in_doubt",
-            format!("{holders} jobs hold locks in doubt: see lock_list"),
-        ));
+        let mut text = format!("{holders} jobs hold locks in doubt: see lock_list");
+        let mut locks = state.doubts.values().flat_map(|doubt| &doubt.locks);
+        if locks.any(|lock| lock.path.starts_with("plugin/")) {
+            text += ". If a plug-in's job may be repeated, give it `locks: []` in plugin.yaml";
+        }
+        add(Problem::new("locks_in_doubt", text));
     }
     let retention = crate::background::history_retention::history_size_warning(engine);
     retention.into_iter().for_each(|text| add(Problem::new("history_size", text)));
