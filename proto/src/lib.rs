@@ -6,6 +6,7 @@
 
 #![warn(missing_docs)]
 
+pub mod batch;
 pub mod canonical;
 pub mod chain;
 pub mod checkpoint;

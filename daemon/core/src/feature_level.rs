@@ -122,6 +122,9 @@ pub const SCHEMA_FORMATS: u32 = 24;
 /// From this feature level on, a new database knows letters beyond ASCII, and `db_configure` ends
 /// an override by `ALTER SYSTEM`.
 pub const DATABASE_DEFAULTS: u32 = 24;
+/// From this feature level on, a rolling job stops after a failure by default, and spares machines
+/// that are put aside. A plug-in's job can have a `batch`.
+pub const SAFE_ROLLOUTS: u32 = 24;
 
 /// The level of the previous release. Below it a master runs only what an upgrade or a running
 /// service needs, so no other job compares the cluster's level with one up to here.

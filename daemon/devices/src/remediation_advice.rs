@@ -1,5 +1,6 @@
 //! Advice rules, which suggest an action for a device's status, and their success counts.
 
+use crate::check::kind::CheckKind;
 use crate::config::deserialize_fields;
 use crate::registry::DeviceRegistry;
 use crate::status_report::RowFilter;
@@ -53,6 +54,11 @@ impl DeviceStatusRemediationRule {
         Ok(DeviceStatusRemediationRule { name: name.to_owned(), filter, ..rule })
     }
 
+    /// Whether the rule's author has thought of machines for which Slurm has a reason.
+    pub fn tests_reason(&self) -> bool {
+        self.filter.checks.contains(&CheckKind::Reason)
+    }
+
     /// Returns how many of the device actions that this advice rule recommended succeeded, and how
     /// many there were in total. `devices` yields each device's recent actions.
     pub fn success_counts<'a>(
@@ -75,6 +81,14 @@ impl DeviceStatusRemediationRule {
 }
 
 impl DeviceRegistry {
+    /// # Errors
+    /// There is no such rule.
+    pub fn find_advice_rule(&self, name: &str) -> Result<DeviceStatusRemediationRule, RpcError> {
+        let found = self.advice_rules().into_iter().find(|rule| rule.name == name);
+        let known = self.advice.keys().map(String::as_str);
+        found.ok_or_else(|| RpcError::no_such("rule", "advice rule", name, known))
+    }
+
     /// The rules in the order in which they are tried.
     pub fn advice_rules(&self) -> Vec<DeviceStatusRemediationRule> {
         self.advice

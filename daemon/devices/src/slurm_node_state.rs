@@ -100,6 +100,12 @@ pub fn is_restart_drain_reason(reason: &str) -> bool {
     parse_drain_job_id(reason).is_some() || RESTART_REASONS.contains(&reason)
 }
 
+/// Whether a person or a health check keeps the node out of service. Slurm may still show an old
+/// reason for a node that is in service.
+pub fn is_put_aside(state: &str, reason: &str) -> bool {
+    !is_in_service(state) && !is_restart_drain_reason(reason)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,6 +4,7 @@ use super::{
     MANIFEST_BYTES_MAX, PluginJob, PluginJobAccessMode, PluginManifest, PluginParam,
     PluginParamType,
 };
+use crate::batch::size_text;
 use crate::placeholders;
 use crate::yaml::{self, Content, Node, Place, YamlError};
 use serde_json::Value;
@@ -244,7 +245,10 @@ fn check_job(job: &PluginJob) -> Result<(), PluginManifestViolation> {
     let is_act = job.kind == PluginJobAccessMode::Act;
     let is_folder = |path: &String| path.starts_with('/') && is_safe_path(path);
     let is_group = |name: &String| is_lowercase_identifier(name.trim_start_matches('_'), 32, b"_-");
+    let has_batch = !job.batch.is_null();
     let rules = [
+        (!has_batch || size_text(&job.batch).is_some(), "batch", "give a number, or 1% to 100%"),
+        (!has_batch || !job.runs_on_single_node(), "batch", "this job runs on one node only"),
         (job.groups.iter().all(is_group), "groups", "give the names of groups"),
         (job.node_selectors().is_some(), "nodes", "give a node, `label=value`, or a list of them"),
         (job.writes.iter().all(is_folder), "writes", "give absolute paths without `..`"),

@@ -80,6 +80,9 @@ pub struct PluginJob {
     /// nodes.
     #[serde(default, skip_serializing_if = "Value::is_null")]
     pub nodes: Value,
+    /// The `batch` of a call that gives none: a number or a percentage.
+    #[serde(default, skip_serializing_if = "Value::is_null")]
+    pub batch: Value,
     /// The locks that the job takes, as paths below `plugin/NAME`. A path may contain `{parameter}`
     /// placeholders.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -354,7 +354,12 @@ pub fn no_locks(_: &State, _: &Params) -> Vec<PathLock> {
 
 /// The most batches that a call can have. Its nodes are chosen only when it begins.
 pub fn batch_count(state: &State, params: &Params) -> u64 {
-    if params.contains_key("batch") { state.members.len().max(1) as u64 } else { 1 }
+    if params.contains_key("batch") { batches_max(state) } else { 1 }
+}
+
+/// The batches of a job that takes one node after the other.
+pub fn batches_max(state: &State) -> u64 {
+    state.members.len().max(1) as u64
 }
 
 /// The default `extra_secrets` function, which marks no further parameter as secret.
@@ -425,7 +430,10 @@ impl Declaration {
     /// The default deadline of a call, in seconds. It never cuts a command's own timeout short.
     pub fn declared_deadline_s(&self, state: &State, params: &Params) -> Option<u64> {
         let commands_s = match self.plugin {
-            Some(job) => batch_count(state, params).saturating_mul(job.spec.timeout_s),
+            Some(job) if job.spec.batch.is_null() => {
+                batch_count(state, params).saturating_mul(job.spec.timeout_s)
+            }
+            Some(job) => batches_max(state).saturating_mul(job.spec.timeout_s),
             None => (self.commands_s)(state, params),
         };
         self.deadline_s.map(|margin_s| margin_s.saturating_add(commands_s))

@@ -7,9 +7,10 @@
 use crate::cluster::membership_checks;
 use crate::framework::environment::ChildJobRequest;
 use crate::framework::params::params;
+use crate::shared::batch_limits::BatchLimits;
 use crate::shared::database_switchover::Evacuation;
 use crate::shared::key_warnings::warn_of_kept_keys;
-use crate::shared::node_batches::{self, BatchLimits, NodeResult};
+use crate::shared::node_batches::{self, NodeResult};
 use crate::shared::node_selector;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
@@ -131,8 +132,7 @@ async fn remove_multiple_nodes(run: &Run) -> Result<Value, JobError> {
     let force = Args::read(run.params()).force;
     let nodes = memoized_removal_order(run, force).await?;
     warn_of_kept_keys(run, &nodes);
-    let one_by_one = BatchLimits { size: 1, failures_max: 1 };
-    node_batches::run_in_batches(run, &nodes, one_by_one, |node| {
+    node_batches::run_in_batches(run, &nodes, BatchLimits::ONE_BY_ONE, |node| {
         let run = run.clone();
         Box::pin(async move { remove_via_child_job(&run, node, force).await })
     })

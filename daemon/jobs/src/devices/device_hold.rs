@@ -19,7 +19,7 @@ params! { struct Args<'a> {
     devices: Strings<'a> = DEVICES;
     /// the explanation shown to users whose jobs are declined
     why: &'a str = mandatory(Line);
-    /// also block your own actions and updates, until device_release (default: false)
+    /// also block your own calls that name it alone, until device_release (default: false)
     strict: Option<bool> = optional(Bool);
 }}
 
@@ -27,7 +27,7 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "device_hold",
         group: "devices",
-        summary: "Block other users' actions on devices",
+        summary: "Put devices aside, and block other users' actions on them",
         description: "A job that is already running starts no further escalation step. `force` \
             does not override a hold. Returns the host lists `{held, summary}`.",
         params: Args::PARAMS,

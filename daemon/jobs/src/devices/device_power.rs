@@ -1,7 +1,7 @@
 //! `device_power`: powers devices on or off, or resets them, through their BMCs.
 
 use super::action;
-use super::action::action_params::{self, BATCH, BUSY, FORCE, STOP_AFTER_FAILURES};
+use super::action::action_params::{self, BATCH, BUSY, FORCE, RULE, STOP_AFTER_FAILURES};
 use super::shared_params::DEVICES;
 use crate::Job;
 use crate::framework::params::{Strings, params};
@@ -15,6 +15,7 @@ params! { struct Args<'a> {
     stop_after_failures: Option<i64> = STOP_AFTER_FAILURES;
     busy: Option<bool> = BUSY;
     force: Option<bool> = FORCE;
+    rule: Option<&'a str> = RULE;
 }}
 
 pub(crate) static JOB: Job = Job {

@@ -1,7 +1,7 @@
 //! `device_reboot`: restarts devices, escalating from the gentlest method.
 
 use super::action;
-use super::action::action_params::{self, BATCH, BUSY, FORCE, STOP_AFTER_FAILURES};
+use super::action::action_params::{self, BATCH, BUSY, FORCE, RULE, STOP_AFTER_FAILURES};
 use super::shared_params::DEVICES;
 use crate::Job;
 use crate::framework::params::{Strings, params};
@@ -21,6 +21,7 @@ params! { struct Args<'a> {
     stop_after_failures: Option<i64> = STOP_AFTER_FAILURES;
     busy: Option<bool> = BUSY;
     force: Option<bool> = FORCE;
+    rule: Option<&'a str> = RULE;
     /// `network` boots once by PXE, which may reinstall the machine
     boot: Option<&'a str> = optional(Line).with_choices(&["network"]);
     /// with `boot`: uefi or legacy (default: unchanged by Redfish, uefi by IPMI)
@@ -37,7 +38,8 @@ pub(crate) static JOB: Job = Job {
         description: "Succeeds once probes have seen the machine go down and come back, and \
             each of its own checks that passed before passes again. A device \
             is declined if it is held, is in use or was restarted too often. With several \
-            devices, each gets its own child job. Cluster nodes are restarted last, and \
+            devices, each gets its own child job, a tenth of them at once, and machines that a \
+            person has put aside are left alone. Cluster nodes are restarted last, and \
             never so that the cluster loses its majority. A dry run reports what would be \
             tried. Returns `{device: {result, by, down_after_s, up_after_s, attempts}}`.",
         params: Args::PARAMS,

@@ -67,17 +67,7 @@ fn parse_status_query(registry: &DeviceRegistry, params: &Params) -> Result<Stat
 fn check_params(state: &State, caller: Caller<'_>, params: &Params) -> Result<(), RpcError> {
     let registry = access_rights::visible_registry(state, caller);
     parse_status_query(&registry, params)?;
-    if let Some(name) = Args::read(params).rule {
-        let rules = registry.advice_rules();
-        if !rules.iter().any(|rule| rule.name == name) {
-            return Err(RpcError::no_such(
-                "rule",
-                "advice rule",
-                name,
-                rules.iter().map(|it| &*it.name),
-            ));
-        }
-    }
+    Args::read(params).rule.map(|name| registry.find_advice_rule(name)).transpose()?;
     shared_params::select_with_sinfo(&registry, params, Vec::new()).map(drop)
 }
 

@@ -15,7 +15,7 @@ use tiebeam_proto::{Outcome, RpcError};
 
 #[derive(Default)]
 pub struct Failures {
-    /// The devices that have failed, were declined, or were never begun.
+    /// The devices that have failed, were never begun, or were declined but not put aside.
     pub failed: BTreeSet<String>,
     /// A retry could act twice on these.
     pub unknown: BTreeSet<String>,
@@ -27,7 +27,7 @@ impl Failures {
         for (name, row) in output.as_object().into_iter().flatten() {
             if row["result"] == Outcome::Indeterminate.name() || row["may_still_run"] == true {
                 found.unknown.insert(name.clone());
-            } else if row["result"] != Outcome::Ok.name() {
+            } else if row["result"] != Outcome::Ok.name() && row["put_aside"] != true {
                 found.failed.insert(name.clone());
             }
         }
@@ -126,6 +126,10 @@ pub fn resolve(
         return Err(
             invalid(warnings.join("; ")).hint("name some devices, or put `all` before a `!`")
         );
+    }
+    // One name would count as the caller's own choice, even of a machine that is put aside.
+    if let [only] = &items[..] {
+        items.push(only.clone());
     }
     params.insert(DEVICES.name.to_owned(), items.into());
     Ok(warnings)

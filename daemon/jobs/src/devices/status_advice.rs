@@ -2,11 +2,14 @@
 //! `device_status`.
 
 use super::access_rights::CallerDevicePermits;
-use super::action::action_params::DeviceActionParams;
+use super::action::action_context::DeviceActionContext;
+use super::action::action_params::{DeviceActionParams, RULE, SharedArgs};
+use super::action::preconditions::decline_if;
 use super::action::restart_limit_reason;
 use super::probe_requests;
-use crate::Run;
+use crate::shared::batch_limits::Work;
 use crate::shared::freezes::{self, Subject};
+use crate::{JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::State;
@@ -19,7 +22,9 @@ use tiebeam_devices::config::Device;
 use tiebeam_devices::probe_protocol::DevicePollRequest;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::remediation_advice::DeviceStatusRemediationRule;
+use tiebeam_devices::slurm_node_state::is_put_aside;
 use tiebeam_devices::status_report::StatusQuery;
+use tiebeam_proto::limits::PROBE_TIMEOUT_S_MAX;
 use tiebeam_proto::{Outcome, RpcError};
 
 /// Maximum age in seconds of the cached probe results that are used to find out whether an advice
@@ -41,6 +46,7 @@ pub(super) fn recommended_action_params(
     if params.insert("devices".to_owned(), json!(device)).is_some() {
         return Err(RpcError::invalid("with", "leave `devices` out: the row names the device"));
     }
+    params.insert(RULE.name.to_owned(), json!(rule.name));
     // Convert a boolean in the power parameter `to` back to "on" or "off". A rule may be written in
     // YAML, which reads those words as booleans.
     if let Some(is_on) = params.get("to").and_then(Value::as_bool) {
@@ -71,11 +77,35 @@ pub(super) async fn find_recommending_rule(
     if !rules.iter().any(advises) {
         return None;
     }
+    let row = probe_row(run, registry, (device, &rules), ADVICE_MAX_AGE_S).await?;
+    let first = rules.into_iter().find(|rule| rule.filter.matches(&row));
+    first.filter(advises).map(|rule| rule.name)
+}
+
+/// Declines a job whose `rule` no longer applies. The job may have waited for a long time.
+pub(super) async fn check_rule_applies(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
+    let DeviceActionContext { run, registry, device, .. } = machine;
+    let Some(name) = SharedArgs::read(run.params()).rule else { return Ok(()) };
+    let rules = [registry.find_advice_rule(name)?];
+    let row = probe_row(run, registry, (device, &rules), 0).await.unwrap_or_default();
+    machine.ensure_not_stopped()?;
+    let [DeviceStatusRemediationRule { filter, .. }] = rules;
+    let why = || format!("the rule {name} does not apply: {}", filter.describe_tested_values(&row));
+    decline_if((!filter.matches(&row)).then(why))
+}
+
+/// The device's row of `device_status`, with all that these rules test.
+async fn probe_row(
+    run: &Run,
+    registry: &DeviceRegistry,
+    (device, rules): (&Device, &[DeviceStatusRemediationRule]),
+    max_age_s: u64,
+) -> Option<Value> {
     let mut query = StatusQuery::parse(registry, &[], &Value::Null).ok()?;
-    query.hidden_checks = checks_used_by_rules(&rules);
+    query.hidden_checks = checks_used_by_rules(rules);
     let base = DevicePollRequest {
-        timeout_s: ADVICE_MAX_AGE_S,
-        max_age_s: ADVICE_MAX_AGE_S,
+        timeout_s: PROBE_TIMEOUT_S_MAX.unsigned_abs(),
+        max_age_s,
         ..DevicePollRequest::default()
     };
     let devices = std::slice::from_ref(device);
@@ -87,9 +117,7 @@ pub(super) async fn find_recommending_rule(
         BTreeMap::new(),
     )
     .await;
-    let table = query.build_table(devices, findings, |_, _| ());
-    let first = rules.into_iter().find(|rule| rule.filter.matches(&table["rows"][0]));
-    first.filter(advises).map(|rule| rule.name)
+    Some(query.build_table(devices, findings, |_, _| ())["rows"][0].clone())
 }
 
 /// Annotates status rows with past actions and advice for one caller.
@@ -148,6 +176,9 @@ impl<'a> DeviceRemediationAdviser<'a> {
         hold.iter().for_each(|hold| row["advice"] = json!(hold.to_string()));
         let fitting = self.rules.iter().find(|(rule, _)| rule.filter.matches(row));
         let fitting = fitting.filter(|(rule, _)| only_rule.is_none_or(|name| rule.name == name));
+        if only_rule.is_some() {
+            row["up_s"] = json!(device.entry.boot_timeout_s());
+        }
         if let Some((rule, record)) =
             fitting.filter(|_| hold.is_none_or(|h| h.by == self.caller.user && !h.strict))
         {
@@ -175,6 +206,12 @@ impl<'a> DeviceRemediationAdviser<'a> {
             return Err(format!("the rule {} names no job", rule.name));
         };
         if let Some(why) = self.state.device_busy_reason(&device.target.name) {
+            row["advice"] = json!(why);
+            return Ok(());
+        }
+        if let Some(why) = put_aside_reason(device, rule, row)
+            && call.work() != Work::PowerOff
+        {
             row["advice"] = json!(why);
             return Ok(());
         }
@@ -209,6 +246,19 @@ impl<'a> DeviceRemediationAdviser<'a> {
         let job = self.viewer.can_see_job(&act.user, &act.job).then_some(&act.job);
         json!({"act": act.aim.verb, "outcome": act.outcome, "time": act.time, "job": job})
     }
+}
+
+fn put_aside_reason(
+    device: &Device,
+    rule: &DeviceStatusRemediationRule,
+    row: &Value,
+) -> Option<String> {
+    // If Slurm has not answered, both cells have the same word for that.
+    let in_slurm = row["slurm"].as_str().zip(row["reason"].as_str()).filter(|(state, reason)| {
+        is_put_aside(state, reason) && !rule.tests_reason() && state != reason
+    });
+    let held = device.entry.held.as_ref().map(ToString::to_string);
+    held.or(in_slurm.map(|(_, reason)| format!("put aside in Slurm: {reason}")))
 }
 
 fn describe_past_action(act: &PastDeviceAction, clock_us: u64) -> String {

@@ -198,12 +198,15 @@ async fn undo_evacuation_step(
         }
         (EvacuationStep::Scheduler, entry) if entry.scheduler.is_some() => {
             let is_awaited = !machine.call.is_forced && hold.was.as_deref() != Some("off");
+            let update = hold.job.as_ref().and_then(|id| machine.run.history().job_record(id));
             // The rollout decides whether somebody else's reason is a failure.
-            slurm_resume::resume(
-                machine,
-                if is_awaited { Demand::UnlessNewlyDrained } else { Demand::Nothing },
-            )
-            .await
+            let demand = match update.and_then(|it| it.outcome) {
+                _ if !is_awaited => Demand::Nothing,
+                // Nothing has restarted, so no health check will lift a new reason.
+                Some(tiebeam_proto::Outcome::Declined) => Demand::UnlessDrained,
+                _ => Demand::UnlessNewlyDrained,
+            };
+            slurm_resume::resume(machine, demand).await
         }
         (EvacuationStep::Node, entry) if entry.node.is_some() => {
             let flag_path = entry.node.map(|node| State::node_path(node).child("suspended"));

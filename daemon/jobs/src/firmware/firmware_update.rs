@@ -8,10 +8,11 @@ use crate::devices::access_rights::{self, CallerDevicePermits};
 use crate::devices::action::action_context::{
     DeviceActionContext, DeviceRequestDeliveryStatus, RESTORE_POLICY,
 };
+use crate::devices::action::put_aside::Spared;
 use crate::devices::shared_params::{self, DEVICES_OR_ALL};
 use crate::framework::environment::History;
 use crate::framework::params::{Strings, params};
-use crate::shared::node_batches;
+use crate::shared::batch_limits;
 use crate::shared::saved_plan_records::applies_firmware_plan;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -39,9 +40,9 @@ params! { struct Args<'a> {
     to: &'a str = optional(Line);
     tag: Option<&'a str> = TAG;
     /// how many machines to update at once: a number or "10%" (default: 1)
-    batch: Option<&'a str> = node_batches::BATCH;
+    batch: Option<&'a str> = batch_limits::BATCH;
     /// start no more machines after this many have failed (default: 1)
-    stop_after_failures: i64 = node_batches::STOP_AFTER_FAILURES, default 1;
+    stop_after_failures: Option<i64> = batch_limits::STOP_AFTER_FAILURES;
     /// a program defined with `acts`, to run at the end
     tell: Option<&'a str> = optional(Line);
     /// create and apply the plan in one call, without review (default: false)
@@ -99,7 +100,7 @@ fn check_param_combination(params: &Params) -> Result<(), RpcError> {
         };
         return Err(RpcError::invalid(name, why));
     }
-    node_batches::check_batch_params(params).and(shared_job_params::check_inherited_params(params))
+    batch_limits::check_batch_params(params).and(shared_job_params::check_inherited_params(params))
 }
 
 fn check_params_against_state(
@@ -240,6 +241,7 @@ async fn apply_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
             let limit_s = shared_job_params::flash_limit_s(&params).max(LIMIT_S.0);
             params.entry("restart_limit_s").or_insert(limit_s.into());
         }
+        plan.spared = batch_limits::has_safe_defaults(run).then(|| Spared::by_selectors(&params));
         let older = Args::read(&params).snapshot.is_some().then(|| json!({"older": true}));
         plan.params = Some(shared_job_params::child_job_params(&params, older.unwrap_or_default()));
         Ok(plan)

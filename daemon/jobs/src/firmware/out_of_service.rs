@@ -1,6 +1,7 @@
 //! Takes a machine out of service for a firmware update. The hold (reservation) and its list of
 //! undo steps are stored before any request is sent, so every step can be undone after a crash.
 
+use super::image_and_plan_lookup::PLAN_KEY;
 use super::plan_rows::FirmwarePlanRow;
 use super::{baseline, flash, preconditions, shared_job_params};
 use crate::JobError;
@@ -9,8 +10,10 @@ use crate::devices::action::action_context::{
 };
 use crate::devices::action::poll_timer::{PollTimer, STALL_POLLS};
 use crate::devices::action::preconditions::decline_if;
+use crate::devices::action::put_aside::Spared;
 use crate::devices::action::{quorum_guard, slurm_drain, vcenter};
 use crate::framework::environment::{ChildJobOptions, ChildJobRequest};
+use serde::Deserialize;
 use serde_json::json;
 use std::collections::BTreeSet;
 use tiebeam_devices::check::Failure;
@@ -68,6 +71,7 @@ pub async fn enter_maintenance(
                 }),
             )
             .await?;
+        machine.memoize("aside", check_not_put_aside(machine)).await?;
     }
     let mut vcenter_message = String::new();
     if hold.undo.contains(&EvacuationStep::Vcenter) {
@@ -78,6 +82,14 @@ pub async fn enter_maintenance(
     let evacuated = vcenter::wait_for_vm_evacuation(machine, &vcenter_message, &check);
     machine.memoize("out", async { evacuated.await.and(check()) }).await?;
     Ok(hold)
+}
+
+/// A drain can take days, in which a person may put the machine aside.
+async fn check_not_put_aside(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
+    let (state, job) = (machine.run.environment().latest_state(), machine.current_job()?);
+    let plan = job.record.part_of().and_then(|(id, _)| state.live_job(id)?.recorded.get(PLAN_KEY));
+    let spared = plan.and_then(|plan| Spared::deserialize(&plan["spared"]).ok());
+    decline_if(spared.unwrap_or_default().reason(machine.run, machine.device).await)
 }
 
 /// Fails if this job or its parent `firmware_update` job was cancelled or has passed its deadline.

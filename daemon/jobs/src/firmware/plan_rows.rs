@@ -2,6 +2,7 @@
 //! output. A later job reads a plan from the history, so the fields must stay compatible.
 
 use crate::JobError;
+use crate::devices::action::put_aside::Spared;
 use crate::firmware::target_result::FirmwareTargetOutcome;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -98,6 +99,9 @@ pub struct FirmwareUpdateReport {
     /// The parameters for the child jobs. Set only in the plan that a running update memoizes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub params: Option<Params>,
+    /// Set only in the plan that a running update memoizes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) spared: Option<Spared>,
     /// For each machine that is not back in service, the reason why. Set only after a plan has been
     /// applied.
     #[serde(skip_serializing_if = "Option::is_none")]

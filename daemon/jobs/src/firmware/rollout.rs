@@ -8,11 +8,12 @@ use super::{firmware_update, shared_bmc};
 use crate::devices::access_rights::CallerDevicePermits;
 use crate::devices::action::action_context::DeviceActionContext;
 use crate::devices::action::child_jobs::{Mark, Rollout, Window};
-use crate::devices::action::multi_device::{CONCURRENCY_MAX, split_off_cluster_node_devices};
+use crate::devices::action::multi_device::split_off_cluster_node_devices;
+use crate::devices::action::put_aside::{self, Spared};
 use crate::devices::action::{slurm_drain, slurm_resume, slurm_survey};
 use crate::firmware::target_result::FirmwareTargetOutcome;
 use crate::framework::environment::{ChildJobOptions, ChildJobRequest, TaskKind};
-use crate::shared::node_batches::BatchLimits;
+use crate::shared::batch_limits::{BatchLimits, DEVICES_AT_ONCE_MAX, Work};
 use crate::shared::saved_plan_records::FIRMWARE_UPDATE;
 use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
@@ -46,6 +47,8 @@ struct MachineFirmwareUpdateResult {
     held: Option<String>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_resumed: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_put_aside: bool,
 }
 
 impl MachineFirmwareUpdateResult {
@@ -103,6 +106,7 @@ struct FirmwareRollout<'a> {
     devices: BTreeMap<String, Device>,
     /// For each blade, the neighboring blade that updates their shared BMC.
     bmc_updaters: BTreeMap<String, String>,
+    spared: Spared,
     count: usize,
     term: u64,
 }
@@ -142,14 +146,15 @@ pub async fn wait_for_orphaned_child_jobs(run: &Run) -> Result<(), JobError> {
     Ok(())
 }
 
+fn limits(run: &Run, count: usize) -> BatchLimits {
+    let is_fas = firmware_update::Args::read(run.params()).fas_request.is_some();
+    let usual = integer_setting(&run.state().config, "firmware", "fas_batch").to_string();
+    BatchLimits::of(run, Work::Firmware, count, is_fas.then_some(&usual))
+}
+
 /// How many of `count` machines are updated at once.
 pub fn batch_size(run: &Run, count: usize) -> usize {
-    let args = firmware_update::Args::read(run.params());
-    match (args.batch, args.fas_request) {
-        (Some(_), _) => BatchLimits::from_params(run, count).size.min(CONCURRENCY_MAX),
-        (None, Some(_)) => integer_setting(&run.state().config, "firmware", "fas_batch") as usize,
-        (None, None) => 1,
-    }
+    limits(run, count).size.min(DEVICES_AT_ONCE_MAX)
 }
 
 /// Applies a firmware update plan to all its machines.
@@ -157,7 +162,6 @@ pub async fn run_rollout(
     run: &Run,
     plan: &FirmwareUpdateReport,
 ) -> Result<FirmwareUpdateReport, JobError> {
-    let args = firmware_update::Args::read(run.params());
     let registry = DeviceRegistry::from_config(&run.state().config);
     let rows = plan.rows_by_device();
     let known = registry
@@ -185,14 +189,12 @@ pub async fn run_rollout(
         registry: &registry,
         devices,
         bmc_updaters: carriers,
+        spared: plan.spared.unwrap_or_default(),
         count,
         term,
     };
-    let at_once = batch_size(run, count);
-    let failures_max = args.stop_after_failures;
-    let mut window = Window::new(run, &rollout, usize::try_from(failures_max).unwrap_or(0));
-    window.run(&others, at_once).await?;
-    window.run(&members, 1).await?;
+    let mut window = Window::new(run, &rollout, limits(run, count));
+    window.run(&others, &members).await?;
     let ends = window.ends;
     rollout.build_update_report(plan, &ends)
 }
@@ -202,6 +204,9 @@ impl Rollout for FirmwareRollout<'_> {
     const PROGRESS_MS: Option<u64> = Some(4 * TICK_MS);
 
     async fn run_child(&self, name: &str) -> Result<Self::End, JobError> {
+        if let Some(end) = self.put_aside_since_plan("aside", name).await? {
+            return Ok(end);
+        }
         let was_drained = self.may_be_drained_externally(name).await?;
         let child = self.run.environment().run_child(self.build_child_job(&name.to_owned())).await;
         if child.as_ref().is_ok_and(|record| record.outcome.is_some_and(is_failure)) {
@@ -210,6 +215,12 @@ impl Rollout for FirmwareRollout<'_> {
         let end = match child {
             Ok(record) => {
                 let held = self.wait_until_back_in_service(name, &record.job).await?;
+                if held.is_none()
+                    && record.outcome == Some(Outcome::Declined)
+                    && let Some(end) = self.put_aside_since_plan("aside-later", name).await?
+                {
+                    return Ok(end);
+                }
                 let status = match held {
                     None if !was_drained => self.status_after_return(name).await,
                     _ => None,
@@ -222,6 +233,7 @@ impl Rollout for FirmwareRollout<'_> {
                         && status.as_ref().is_some_and(|it| has_returned(&it.state)),
                     held: held
                         .or(status.and_then(|it| it.foreign_reason).map(|it| kept_drained(&it))),
+                    is_put_aside: false,
                 }
             }
             Err(error) => MachineFirmwareUpdateResult {
@@ -347,6 +359,28 @@ impl FirmwareRollout<'_> {
         status
     }
 
+    /// If Slurm does not answer, the child job declines the machine.
+    async fn put_aside_since_plan(
+        &self,
+        step: &str,
+        name: &str,
+    ) -> Result<Option<MachineFirmwareUpdateResult>, JobError> {
+        let Some(device) = self.devices.get(name).filter(|_| self.spared != Spared::None) else {
+            return Ok(None);
+        };
+        let find = async {
+            let why = self.spared.reason(self.run, device).await;
+            self.check_term_unchanged().map(|()| why)
+        };
+        let why = self.run.memoize_across_reruns(&format!("{step} {name}"), find).await?;
+        Ok(why.map(|why| MachineFirmwareUpdateResult {
+            outcome: Some(Outcome::Declined),
+            why: Some(why),
+            is_put_aside: true,
+            ..MachineFirmwareUpdateResult::default()
+        }))
+    }
+
     /// Whether someone other than this cluster's jobs may have drained the machine in Slurm before
     /// its update began. Also returns true if Slurm cannot be queried.
     async fn may_be_drained_externally(&self, name: &str) -> Result<bool, JobError> {
@@ -395,9 +429,13 @@ impl FirmwareRollout<'_> {
         for (name, rows) in &mut self.rows {
             for row in rows.iter_mut().filter(|row| row.is_ready()) {
                 set_row_result(row, outcomes.get(name));
-                results.push(row.result);
+                if outcomes.get(name).is_none_or(|end| !end.is_put_aside) {
+                    results.push(row.result);
+                }
             }
         }
+        let aside = outcomes.iter().filter(|(_, end)| end.is_put_aside);
+        put_aside::warn_of(self.run, aside.map(|(name, _)| name.as_str()));
         let held = BTreeMap::from_iter(
             outcomes.iter().filter_map(|(name, end)| Some((name.clone(), end.held.clone()?))),
         );

@@ -7,6 +7,7 @@ use super::plan_rows::{
 };
 use super::shared_job_params::{self, WEEK_S};
 use super::{device_filter, firmware_update, image_and_plan_lookup, image_replicas, preconditions};
+use crate::devices::action::put_aside::{self, Spared};
 use crate::devices::action::slurm_survey;
 use crate::devices::{access_rights, probe_requests, required_checks};
 use crate::firmware::target_result::FirmwareTargetOutcome;
@@ -59,6 +60,7 @@ pub async fn build_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
     )
     .await?;
     let doubled = refusals_of_duplicates(run, &devices);
+    let spared = Box::pin(refusals_of_site(run, &devices)).await;
     let mut all = FirmwarePlanRowsByDevice::new();
     let mut shared = BTreeSet::new();
     // Sort the devices that are cluster nodes to the end. The loop below assigns the update of a
@@ -75,6 +77,7 @@ pub async fn build_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
             polled.as_ref().ok().and_then(|seen| preconditions::bmc_refusal_reason(seen, params));
         if let Some(why) = preconditions::own_hold_refusal_reason(&state, name, run.caller())
             .or(doubled.get(name).cloned())
+            .or(spared.get(name).cloned())
             .or(of_bmc)
             .or(unmet.get(name).cloned())
         {
@@ -89,15 +92,10 @@ pub async fn build_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
         all.insert(name.clone(), rows);
     }
     decline_unavailable_images(run, &images, &mut all).await?;
-    warn_of_own_holds(run, &devices, &all);
     warn_if_over_deadline(run, &all);
     warn_of_bmc_clock_and_key_change(run, &devices, &statuses, &all);
     warn_of_undeclared_restarts(run, &images, &devices, &statuses, &all);
     Box::pin(warn_of_active_users(run, &registry, (&devices, &images), &all)).await;
-    let is_ready = |one: &&Device| all[&one.target.name].iter().any(FirmwarePlanRow::is_ready);
-    let ready = Vec::from_iter(devices.iter().filter(is_ready).cloned());
-    Box::pin(slurm_survey::warn_of_power_saving(run, &ready)).await;
-    Box::pin(slurm_survey::warn_if_out_of_service(run, &ready)).await;
     plan_rows::check_output_size(build_plan_report(run, &all))
 }
 
@@ -129,18 +127,12 @@ fn refusals_of_duplicates(run: &Run, devices: &[Device]) -> BTreeMap<String, Str
     refusals
 }
 
-fn warn_of_own_holds(run: &Run, devices: &[Device], all: &FirmwarePlanRowsByDevice) {
-    let held = devices.iter().filter(|Device { entry, target }| {
-        entry.held.as_ref().is_some_and(|hold| hold.user_hold().is_some())
-            && all[&target.name].iter().any(FirmwarePlanRow::is_ready)
-    });
-    let names = compress_names(held.map(|device| device.target.name.as_str()));
-    if !names.is_empty() {
-        let user = run.caller();
-        run.warn(format!(
-            "{names:.300}: held by {user}; only a hold with `strict` stops its holder"
-        ));
-    }
+/// The reason to decline each machine that is put aside, or that Slurm may switch off.
+async fn refusals_of_site(run: &Run, devices: &[Device]) -> BTreeMap<String, String> {
+    let mut refusals = slurm_survey::power_saving_refusals(run, devices).await;
+    let aside = Spared::by_selectors(run.params()).find(run, devices).await.into_iter();
+    refusals.extend(aside.filter_map(|(name, why)| Some((name, put_aside::explain(&why.ok()?)))));
+    refusals
 }
 
 fn snapshot_versions(run: &Run) -> Result<FirmwareSnapshotVersions, JobError> {

@@ -2,7 +2,8 @@
 
 use crate::framework::error::invalid_param;
 use crate::framework::params::{Strings, params};
-use crate::shared::node_batches::{self, BatchLimits, NodeResult, run_in_batches};
+use crate::shared::batch_limits::{self, BatchLimits, Work};
+use crate::shared::node_batches::{NodeResult, run_in_batches};
 use crate::shared::node_selector;
 use crate::{CommandRequest, Job, JobError, Run};
 use serde_json::Value;
@@ -29,8 +30,8 @@ params! { struct Args<'a> {
     timeout_s: u64 = optional(Int).with_range(1, 86_400), default 300;
     /// how many bytes of output to keep per node, or 0 to keep none
     output_bytes_max: Option<u64> = optional(Int).with_range(0, 1 << 30);
-    batch: Option<&'a str> = node_batches::BATCH;
-    stop_after_failures: Option<i64> = node_batches::STOP_AFTER_FAILURES;
+    batch: Option<&'a str> = batch_limits::BATCH;
+    stop_after_failures: Option<i64> = batch_limits::STOP_AFTER_FAILURES;
     /// leave processes running that outlive the program, instead of terminating them
     leave: bool = optional(Bool);
 }}
@@ -43,8 +44,8 @@ pub(crate) static JOB: Job = Job {
         description: "Runs `argv` on each node, never through a shell, and waits for it to end. \
             Each node's settings file must list the program in `exec.allow` and the user in \
             `exec.users`. With `batch`, the nodes run in groups, one after another, and no \
-            further group starts once `stop_after_failures` nodes have failed. The job waits \
-            up to `timeout_s` for an offline node. Unless `leave` is given, processes that \
+            further group starts after a failure, unless `stop_after_failures` says so. The job \
+            waits up to `timeout_s` for an offline node. Unless `leave` is given, processes that \
             outlive the program are terminated and listed in a warning. Returns `{node: \
             {result, status, output, output_bytes, truncated}}`. A node that was not reached \
             has the result `not_run`. If any node fails, the job fails and its message names \
@@ -57,7 +58,7 @@ pub(crate) static JOB: Job = Job {
         examples: &[
             r#"{"argv": ["/usr/bin/uptime"]}"#,
             r#"{"argv": ["/usr/bin/systemctl", "is-system-running"], "nodes": ["rack=a", 13],
-                "batch": "20%", "stop_after_failures": 1, "timeout_s": 30}"#,
+                "batch": "20%", "timeout_s": 30}"#,
         ],
         commands_s: |state, params| batch_count(state, params) * Args::read(params).timeout_s,
         precheck: check_params,
@@ -82,7 +83,7 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
         let text = "a variable's name must have letters, digits and _ only, and not be LD_…";
         return Err(invalid_param("env", text).hint("LD_… would run other code than exec.allow"));
     }
-    node_batches::check_batch_params(params)
+    batch_limits::check_batch_params(params)
 }
 
 fn is_allowed_env_name(name: &str) -> bool {
@@ -127,5 +128,6 @@ async fn command_run(run: Run) -> Result<Value, JobError> {
             NodeResult::from_result(&ended)
         }) as _
     };
-    run_in_batches(&run, &nodes, BatchLimits::from_params(&run, nodes.len()), each).await
+    run_in_batches(&run, &nodes, BatchLimits::of(&run, Work::Command, nodes.len(), None), each)
+        .await
 }

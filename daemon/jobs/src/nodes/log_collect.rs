@@ -6,7 +6,8 @@ use crate::nodes::journalctl::{
     self, is_syslog_identifier, parse_duration_s, parse_priority, parse_timestamp,
 };
 use crate::nodes::systemctl;
-use crate::shared::node_batches::{self, BatchLimits, NodeResult, run_in_batches};
+use crate::shared::batch_limits::{self, BatchLimits, Work};
+use crate::shared::node_batches::{NodeResult, run_in_batches};
 use crate::shared::node_selector;
 use crate::{CommandRequest, Job, JobError, Run};
 use serde_json::{Value, json};
@@ -32,8 +33,8 @@ params! { struct Args<'a> {
     tag: Option<&'a str> = optional(Line);
     /// the time limit per node in seconds, 1 to 3600 (default: 60)
     timeout_s: Option<i64> = optional(Int).with_range(1, 3600);
-    batch: Option<&'a str> = node_batches::BATCH;
-    stop_after_failures: Option<i64> = node_batches::STOP_AFTER_FAILURES;
+    batch: Option<&'a str> = batch_limits::BATCH;
+    stop_after_failures: Option<i64> = batch_limits::STOP_AFTER_FAILURES;
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -101,7 +102,7 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
             invalid_param("tag", "`tag`, to go on behind the last call, is not in this version");
         return Err(error.hint("give the last call's end as `start_time`"));
     }
-    node_batches::check_batch_params(params)
+    batch_limits::check_batch_params(params)
 }
 
 async fn log_collect(run: Run) -> Result<Value, JobError> {
@@ -125,5 +126,5 @@ async fn log_collect(run: Run) -> Result<Value, JobError> {
             NodeResult { output: json!({"lines": lines, "truncated": record.truncated}), ..end }
         }) as _
     };
-    run_in_batches(&run, &nodes, BatchLimits::from_params(&run, nodes.len()), each).await
+    run_in_batches(&run, &nodes, BatchLimits::of(&run, Work::Read, nodes.len(), None), each).await
 }

@@ -2,7 +2,8 @@
 
 use crate::framework::params::params;
 use crate::nodes::systemctl;
-use crate::shared::node_batches::{self, BatchLimits, NodeResult, run_in_batches};
+use crate::shared::batch_limits::{self, BatchLimits, Work};
+use crate::shared::node_batches::{NodeResult, run_in_batches};
 use crate::shared::node_selector;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
@@ -12,8 +13,8 @@ params! { struct Args<'a> {
     nodes: Option<&'a Value> = node_selector::NODES;
     /// the time limit per node in seconds, 1 to 3600 (default: 60)
     timeout_s: Option<i64> = optional(Int).with_range(1, 3600);
-    batch: Option<&'a str> = node_batches::BATCH;
-    stop_after_failures: Option<i64> = node_batches::STOP_AFTER_FAILURES;
+    batch: Option<&'a str> = batch_limits::BATCH;
+    stop_after_failures: Option<i64> = batch_limits::STOP_AFTER_FAILURES;
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -29,7 +30,7 @@ pub(crate) static JOB: Job = Job {
         examples: &["{}", r#"{"nodes": [11]}"#, r#"{"batch": 10}"#],
         deadline_s: Some(3700),
         commands_s: systemctl::query_time_s,
-        precheck: |params| node_batches::check_batch_params(params),
+        precheck: |params| batch_limits::check_batch_params(params),
         ..Declaration::READ
     },
     run: |run| Box::pin(service_list(run)),
@@ -41,7 +42,7 @@ async fn service_list(run: Run) -> Result<Value, JobError> {
         let run = run.clone();
         Box::pin(async move { list_units_on_node(&run, node).await }) as _
     };
-    run_in_batches(&run, &nodes, BatchLimits::from_params(&run, nodes.len()), each).await
+    run_in_batches(&run, &nodes, BatchLimits::of(&run, Work::Read, nodes.len(), None), each).await
 }
 
 async fn list_units_on_node(run: &Run, node: u32) -> NodeResult {

@@ -2,7 +2,7 @@
 
 use crate::Job;
 use crate::nodes::systemctl;
-use tiebeam_core::job::declaration::Declaration;
+use tiebeam_core::job::declaration::{Declaration, batches_max};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -13,16 +13,16 @@ pub(crate) static JOB: Job = Job {
             then waits another `settle_s` seconds. A service that has failed by then counts \
             as a failure. Returns the resulting state of the service on each node: `{node: \
             {unit, load, active, sub, pid, exit_status, enabled, since, restarts}}`. If any \
-            node fails, the job fails and its message names the node. All nodes restart the \
-            service at once, unless `batch` limits how many do. With `batch: 1` and \
-            `stop_after_failures: 1`, the job stops at the first node that fails.",
-        params: systemctl::StartArgs::PARAMS,
+            node fails, the job fails and its message names the node. By default a tenth of \
+            the nodes restart the service at once, and the job stops when as many have failed. \
+            `batch: 100%` restarts it on all nodes at once.",
+        params: systemctl::RestartArgs::PARAMS,
         examples: &[
             r#"{"service": "chronyd", "nodes": [11, 12]}"#,
-            r#"{"service": "chronyd", "batch": 1, "stop_after_failures": 1}"#,
+            r#"{"service": "chronyd", "batch": "100%"}"#,
         ],
         locks: systemctl::service_write_locks,
-        commands_s: systemctl::control_time_s,
+        commands_s: |state, params| batches_max(state) * systemctl::batch_time_s(params),
         precheck: systemctl::check_service_params,
         targets: crate::shared::node_selector::unsuspended_node_targets,
         ..Declaration::ACT

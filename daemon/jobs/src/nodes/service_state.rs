@@ -1,7 +1,8 @@
 //! `service_state`: reports the state of a service on nodes.
 
 use crate::nodes::systemctl;
-use crate::shared::node_batches::{BatchLimits, run_in_batches};
+use crate::shared::batch_limits::{BatchLimits, Work};
+use crate::shared::node_batches::run_in_batches;
 use crate::shared::node_selector;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
@@ -40,5 +41,5 @@ async fn service_state(run: Run) -> Result<Value, JobError> {
         let service = service.clone();
         Box::pin(async move { systemctl::service_state_on_node(&run, node, &service).await }) as _
     };
-    run_in_batches(&run, &nodes, BatchLimits::from_params(&run, nodes.len()), each).await
+    run_in_batches(&run, &nodes, BatchLimits::of(&run, Work::Read, nodes.len(), None), each).await
 }

@@ -5,7 +5,8 @@
 
 use crate::framework::error::invalid_param;
 use crate::framework::params::params;
-use crate::shared::node_batches::{self, BatchLimits, NodeResult, run_in_batches};
+use crate::shared::batch_limits::{self, BatchLimits, Work};
+use crate::shared::node_batches::{NodeResult, run_in_batches};
 use crate::shared::node_selector;
 use crate::{CommandRequest, JobError, Run};
 use serde_json::{Map, Value, json};
@@ -57,8 +58,8 @@ params! { struct Args<'a> {
     service: Option<&'a str> = SERVICE;
     nodes: Option<&'a Value> = NODES;
     timeout_s: u64 = TIMEOUT, default 60;
-    batch: Option<&'a str> = node_batches::BATCH;
-    stop_after_failures: Option<i64> = node_batches::STOP_AFTER_FAILURES;
+    batch: Option<&'a str> = batch_limits::BATCH;
+    stop_after_failures: Option<i64> = batch_limits::STOP_AFTER_FAILURES;
 }}
 
 // Parameters of a job that starts a service.
@@ -66,9 +67,21 @@ params! { struct StartArgs<'a> {
     service: &'a str = SERVICE;
     nodes: Option<&'a Value> = NODES;
     timeout_s: Option<i64> = TIMEOUT;
-    batch: Option<&'a str> = node_batches::BATCH;
-    stop_after_failures: Option<i64> = node_batches::STOP_AFTER_FAILURES;
+    batch: Option<&'a str> = batch_limits::BATCH;
+    stop_after_failures: Option<i64> = batch_limits::STOP_AFTER_FAILURES;
     settle_s: u64 = SETTLE, default SETTLE_S;
+}}
+
+// Parameters of a restart, which has other defaults.
+params! { struct RestartArgs<'a> {
+    service: &'a str = SERVICE;
+    nodes: Option<&'a Value> = NODES;
+    timeout_s: Option<i64> = TIMEOUT;
+    /// how many nodes restart it at once: a number or "20%" (default: 10%)
+    batch: Option<&'a str> = batch_limits::BATCH;
+    /// start no more nodes after this many have failed (default: 10%, at most 5; with `batch` 1)
+    stop_after_failures: Option<i64> = batch_limits::STOP_AFTER_FAILURES;
+    settle_s: Option<i64> = SETTLE;
 }}
 
 /// Default number of seconds that a service must stay up for its start to count as successful. A
@@ -110,7 +123,7 @@ pub(crate) fn check_service_params(params: &Params) -> Result<(), RpcError> {
         let text = "`service` must be a unit's name: letters, digits and :_.@\\- only";
         return Err(invalid_param("service", text).hint("for example sshd"));
     }
-    node_batches::check_batch_params(params)
+    batch_limits::check_batch_params(params)
 }
 
 /// Returns a lock on the service for each selected node, so that only one operation runs on a
@@ -132,8 +145,12 @@ pub(crate) fn query_time_s(state: &State, params: &Params) -> u64 {
 }
 
 /// Each node acts, reports the state, waits `settle_s`, and reports the state again.
+pub(crate) fn batch_time_s(params: &Params) -> u64 {
+    3 * Args::read(params).timeout_s + StartArgs::read(params).settle_s
+}
+
 pub(crate) fn control_time_s(state: &State, params: &Params) -> u64 {
-    3 * query_time_s(state, params) + batch_count(state, params) * StartArgs::read(params).settle_s
+    batch_count(state, params) * batch_time_s(params)
 }
 
 /// Builds a request for a built-in command, which is not subject to `exec.allow`.
@@ -163,7 +180,8 @@ pub(crate) async fn control_service(run: Run, verb: &'static str) -> Result<Valu
         let service = service.clone();
         Box::pin(async move { control_service_on_node(&run, node, &service, verb).await }) as _
     };
-    run_in_batches(&run, &nodes, BatchLimits::from_params(&run, nodes.len()), each).await
+    let work = if verb == "restart" { Work::ServiceRestart } else { Work::Command };
+    run_in_batches(&run, &nodes, BatchLimits::of(&run, work, nodes.len(), None), each).await
 }
 
 /// Declines a job with a deferred start if its node selector now matches a node on which the job

@@ -5,6 +5,7 @@ pub(crate) mod app_config_writes;
 pub mod approvals;
 pub mod authority;
 pub(crate) mod backup_store_lookup;
+pub(crate) mod batch_limits;
 pub(crate) mod change_paths;
 pub(crate) mod config_path_permits;
 pub(crate) mod data_volume_access;

@@ -3,49 +3,15 @@
 //! If any node fails, the job fails, and the output has each node's result. If any node's result is
 //! unknown, the job is indeterminate.
 
+use super::batch_limits::BatchLimits;
 use super::node_selector;
-use crate::framework::error::invalid_param;
-use crate::framework::params::params;
 use crate::{JobError, Run};
 use futures_util::future::{BoxFuture, join_all};
 use serde_json::{Map, Value, json};
-use tiebeam_core::job::declaration::{Param, ParamType, Params};
+use tiebeam_proto::Outcome;
 use tiebeam_proto::record::CommandRecord;
-use tiebeam_proto::{Outcome, RpcError};
 
 const LAST_LINE_CHARS_MAX: usize = 300;
-
-/// The `batch` parameter, shared by all jobs that run a command on several nodes.
-pub(crate) const BATCH: Param = Param::optional(
-    "batch",
-    ParamType::IntOrLine,
-    "how many nodes to run on at once, one group after another: a number or \"20%\" (default: \
-        all)",
-);
-/// The parameter that skips the remaining batches after a number of failures.
-pub(crate) const STOP_AFTER_FAILURES: Param = Param::optional(
-    "stop_after_failures",
-    ParamType::Int,
-    "start no more groups after this many nodes have failed; the remaining nodes are `not_run`",
-)
-.with_minimum(1);
-
-params! { struct SharedArgs<'a> {
-    batch: Option<&'a str> = BATCH;
-    stop_after_failures: Option<usize> = STOP_AFTER_FAILURES;
-}}
-
-/// Checks [`BATCH`] and [`STOP_AFTER_FAILURES`].
-pub(crate) fn check_batch_params(params: &Params) -> Result<(), RpcError> {
-    let batch = SharedArgs::read(params).batch;
-    if batch.is_some_and(|text| BatchLimits::parse_size(text, 1).is_none()) {
-        return Err(invalid_param(
-            "batch",
-            "`batch` must be a number of nodes or a share: 3 or \"20%\"",
-        ));
-    }
-    Ok(())
-}
 
 #[derive(Clone, Debug)]
 pub(crate) struct NodeResult {
@@ -130,41 +96,6 @@ fn error_result_name(error: &JobError) -> &'static str {
     }
 }
 
-/// The batch size, and the number of failures after which to stop.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct BatchLimits {
-    /// The number of nodes per batch.
-    pub size: usize,
-    /// The number of failed nodes at which no further batch is started.
-    pub failures_max: usize,
-}
-
-impl BatchLimits {
-    /// Reads [`BATCH`] and [`STOP_AFTER_FAILURES`]. By default all nodes run at once.
-    pub fn from_params(run: &Run, nodes: usize) -> BatchLimits {
-        let args = SharedArgs::read(run.params());
-        let size = args.batch.and_then(|text| BatchLimits::parse_size(text, nodes));
-        let failures = args.stop_after_failures;
-        BatchLimits {
-            size: size.unwrap_or(usize::MAX),
-            failures_max: failures.unwrap_or(usize::MAX),
-        }
-    }
-
-    /// Parses a batch size, given as a count (`3`) or as a percentage of `nodes` (`20%`). Returns
-    /// `None` if it is invalid.
-    pub fn parse_size(text: &str, nodes: usize) -> Option<usize> {
-        let size = match text.strip_suffix('%') {
-            None => text.parse().ok()?,
-            Some(percent) => {
-                let percent = percent.parse::<usize>().ok().filter(|p| (1..=100).contains(p))?;
-                (nodes * percent).div_ceil(100).max(1)
-            }
-        };
-        (size > 0).then_some(size)
-    }
-}
-
 /// Runs `each` on every node, batch by batch, and merges the results.
 pub(crate) async fn run_in_batches(
     run: &Run,
@@ -175,7 +106,9 @@ pub(crate) async fn run_in_batches(
     let mut ends: Vec<(u32, NodeResult)> = Vec::new();
     let mut skipped = Vec::new();
     for batch in nodes.chunks(batches.size.max(1)) {
-        let failures = ends.iter().filter(|(_, end)| end.outcome != Outcome::Ok).count();
+        let counts = |node: u32| !batches.counts_only_harm || has_begun_on(run, node);
+        let failures =
+            ends.iter().filter(|(node, end)| end.outcome != Outcome::Ok && counts(*node)).count();
         if failures >= batches.failures_max || ends.iter().any(|(_, end)| end.stops_job) {
             break;
         }
@@ -193,6 +126,13 @@ pub(crate) async fn run_in_batches(
     }
     let not_run: Vec<u32> = nodes.iter().skip(ends.len() + skipped.len()).copied().collect();
     merge_node_results(&ends, &not_run)
+}
+
+/// Whether any command of the job may have run on the node.
+fn has_begun_on(run: &Run, node: u32) -> bool {
+    run.environment().own_job().is_none_or(|job| {
+        job.record.commands.iter().any(|it| it.node == node && it.result != "refused")
+    })
 }
 
 /// The progress message for a batch. The message names offline nodes. The job waits for those,

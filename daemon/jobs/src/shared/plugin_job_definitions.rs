@@ -3,7 +3,7 @@
 //! A job declaration holds `&'static str` references. Each version of a plug-in is therefore
 //! converted once and leaked, which costs about as much memory as its `plugin.yaml`.
 
-use super::node_batches;
+use super::batch_limits;
 use crate::Run;
 use crate::framework::definition::Job;
 use crate::framework::error::JobError;
@@ -16,6 +16,7 @@ use tiebeam_core::plugins::{self, InstalledPlugin, InstalledPluginJob, PluginVer
 use tiebeam_core::templates::Template;
 use tiebeam_core::{ConfigTree, feature_level};
 use tiebeam_proto::Kind;
+use tiebeam_proto::batch::size_text;
 use tiebeam_proto::plugin::{PluginJob, PluginJobAccessMode, PluginParam, PluginParamType};
 
 static JOBS_BY_ARCHIVE: Mutex<BTreeMap<FileDigest, &'static [Job]>> = Mutex::new(BTreeMap::new());
@@ -57,7 +58,11 @@ fn build_job_definition(job: &'static InstalledPluginJob) -> Job {
     let spec = &job.spec;
     let mut params = Vec::from_iter(spec.params.iter().map(build_param_declaration).chain([NODES]));
     if !spec.runs_on_single_node() {
-        params.extend([node_batches::BATCH, node_batches::STOP_AFTER_FAILURES]);
+        let about = size_text(&spec.batch).map_or(batch_limits::BATCH.about, |usual| {
+            format!("how many nodes to run on at once: a number or \"20%\" (default: {usual})")
+                .leak()
+        });
+        params.extend([Param { about, ..batch_limits::BATCH }, batch_limits::STOP_AFTER_FAILURES]);
     }
     let groups = Declaration::READ.groups.iter().copied();
     let groups = Vec::from_iter(groups.chain(spec.groups.iter().map(String::as_str)));
@@ -79,7 +84,7 @@ fn build_job_definition(job: &'static InstalledPluginJob) -> Job {
         params: params.leak(),
         groups: groups.leak(),
         examples: examples.leak(),
-        precheck: node_batches::check_batch_params,
+        precheck: batch_limits::check_batch_params,
         has_preview: spec.dry_run,
         plugin: Some(job),
         since_level: feature_level::PLUGINS,

@@ -2,8 +2,9 @@
 //! node or only on the first one that is online.
 
 use super::app_config_writes::{apply_patch, refuse_sealed_secret_key, secret_paths};
+use super::batch_limits::{BatchLimits, Work};
 use super::config_path_permits::revealable_paths;
-use super::node_batches::{BatchLimits, NodeResult, failed_command_last_line, run_in_batches};
+use super::node_batches::{NodeResult, failed_command_last_line, run_in_batches};
 use super::node_selector::{self, format_nodes};
 use crate::framework::environment::PluginRunRequest;
 use crate::shared::secret_answers;
@@ -190,5 +191,9 @@ pub(crate) async fn run_plugin_job(
         let ended = run_on_node(run.clone(), request.clone(), node);
         Box::pin(async move { ended.await.0 }) as _
     };
-    run_in_batches(run, &nodes, BatchLimits::from_params(run, nodes.len()), each).await
+    let only_reads = dry_run || job.spec.kind == PluginJobAccessMode::Read;
+    let work = if only_reads { Work::Read } else { Work::Command };
+    let usual = tiebeam_proto::batch::size_text(&job.spec.batch);
+    let limits = BatchLimits::of(run, work, nodes.len(), usual.as_deref());
+    run_in_batches(run, &nodes, limits, each).await
 }

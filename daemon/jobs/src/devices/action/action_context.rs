@@ -183,6 +183,15 @@ impl<'a> DeviceActionContext<'a> {
             .map_or(Ok(()), Err)
     }
 
+    pub fn may_have_reached_device(&self) -> Result<bool, JobError> {
+        let job = self.current_job()?;
+        let is_to_device = |key: &str| job.command_by_key(key).is_some_and(|it| it.terms.counts);
+        Ok(job.record.commands.iter().filter(|it| is_to_device(&it.name)).any(|record| {
+            DeviceRequestResult::from_record(CommandRecord::clone(record)).sent
+                != DeviceRequestDeliveryStatus::NotSent
+        }))
+    }
+
     /// Adds a warning about this device, once.
     pub fn warn(&self, text: impl std::fmt::Display) {
         self.run.warn_once(format!("{}: {text}", self.name()));

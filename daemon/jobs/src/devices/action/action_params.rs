@@ -4,7 +4,7 @@ use crate::JobError;
 use crate::devices::access_rights::CallerDevicePermits;
 use crate::devices::{device_power, device_reboot, device_run, required_checks, shared_params};
 use crate::framework::params::{Strings, params};
-use crate::shared::node_batches::{self, BatchLimits};
+use crate::shared::batch_limits::{self, Work};
 use tiebeam_core::device_action_state::{self, ActionOnDevice, PermitsCoveringJob};
 use tiebeam_core::job::declaration::{Caller, Declaration, Param, ParamType, Params};
 use tiebeam_core::job::path_lock::PathLock;
@@ -28,14 +28,14 @@ pub(crate) const NETWORK_GRANT: &str = "device_reboot/network";
 /// The `batch` parameter, which limits how many child jobs run at once.
 pub(crate) const BATCH: Param = Param {
     about: "how many devices to handle at once, at most 200: a number or \"5%\" (default: \
-        50)",
-    ..node_batches::BATCH
+        10% for a restart, at most 50; 200 to switch off; otherwise 50)",
+    ..batch_limits::BATCH
 };
 /// The parameter that stops starting further devices after a number of failures.
 pub(crate) const STOP_AFTER_FAILURES: Param = Param {
-    about: "start no more devices after this many failures (default: 5 for a restart of more than \
-        10 devices)",
-    ..node_batches::STOP_AFTER_FAILURES
+    about: "start no more devices after this many failures (default: 1 with `batch`; else as many \
+        as a restart or program takes at once, at most 5; no limit to switch off)",
+    ..batch_limits::STOP_AFTER_FAILURES
 };
 /// The `busy` parameter, which lets an action proceed although the machine has running jobs or
 /// logged-in users.
@@ -50,6 +50,12 @@ pub(crate) const FORCE: Param = Param::optional(
     "force",
     ParamType::Bool,
     "proceed even if per_day is exceeded or the BMC is busy; requires a reason (default: false)",
+);
+
+pub(crate) const RULE: Param = Param::optional(
+    "rule",
+    ParamType::Line,
+    "act only if this advice rule still applies directly before the first request",
 );
 
 /// The declaration fields shared by `device_power`, `device_reboot` and `device_run`.
@@ -74,10 +80,10 @@ params! { struct SharedArgs<'a> {
     ladder: Option<Strings<'a>> = device_reboot::Args::ladder;
     force: bool = FORCE;
     resume: bool = device_reboot::Args::resume;
-    stop_after_failures: Option<i64> = STOP_AFTER_FAILURES;
     boot: Option<&'a str> = device_reboot::Args::boot;
     boot_mode: Option<&'a str> = device_reboot::Args::boot_mode;
     busy: bool = BUSY;
+    rule: Option<&'a str> = RULE;
     require: Strings<'a> = device_reboot::Args::require;
 }}
 
@@ -127,7 +133,7 @@ impl DeviceActionParams {
         // `scope` passes unchecked values, and one of the wrong type still counts as given.
         let has = |param: Param| params.contains_key(param.name);
         if has(SharedArgs::batch)
-            && BatchLimits::parse_size(args.batch.unwrap_or_default(), 1).is_none()
+            && tiebeam_proto::batch::parse_size(args.batch.unwrap_or_default(), 1).is_none()
         {
             return Err(RpcError::invalid(
                 "batch",
@@ -178,6 +184,15 @@ impl DeviceActionParams {
     /// (`per_day`).
     pub fn is_restart(&self) -> bool {
         matches!(self.verb, ParsedDeviceAction::Restart(_))
+    }
+
+    pub fn work(&self) -> Work {
+        match self.verb {
+            ParsedDeviceAction::Restart(_) => Work::MachineRestart,
+            ParsedDeviceAction::Run(_) => Work::Program,
+            ParsedDeviceAction::SetPower(BmcPowerAction::On) => Work::PowerOn,
+            ParsedDeviceAction::SetPower(_) => Work::PowerOff,
+        }
     }
 
     pub fn needs_bmc(&self) -> bool {
@@ -246,7 +261,7 @@ fn parse_boot(params: &Params) -> Result<bool, RpcError> {
 /// Whether the `devices` parameter is a single device name, in which case the job acts on that
 /// device without starting child jobs. The result does not depend on the device registry, so it
 /// cannot change between the job's submission and its execution.
-pub(super) fn selects_single_device(params: &Params) -> bool {
+pub(crate) fn selects_single_device(params: &Params) -> bool {
     let selectors = shared_params::device_selectors(params);
     let items = Vec::from_iter(selector::split_selectors(&selectors));
     matches!(items[..], [name] if name != "all" && is_valid_identifier(name, 63))
@@ -337,6 +352,7 @@ fn check_devices_support_action(
     if devices.is_empty() {
         return Err(RpcError::invalid("devices", "no device is left; device_list shows them"));
     }
+    SharedArgs::read(params).rule.map(|name| registry.find_advice_rule(name)).transpose()?;
     let require = SharedArgs::read(params).require.to_vec();
     required_checks::parse_checks(&registry, &require)?;
     for device @ Device { entry, target } in &devices {

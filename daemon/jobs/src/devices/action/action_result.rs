@@ -32,6 +32,15 @@ pub(super) struct DeviceActionOutput {
     pub output: Option<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub may_still_run: bool,
+    /// Whether it is declined for a hold or a reason in Slurm.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub put_aside: bool,
+    /// Whether the job has failed without making the machine worse.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub unharmed: bool,
+    /// Whether it was off or hung before its restart.
+    #[serde(skip)]
+    pub was_down: bool,
     /// Whether the job has seen Slurm take the machine back into service.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub resumed: bool,

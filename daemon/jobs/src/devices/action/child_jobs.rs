@@ -3,6 +3,7 @@
 //! child's record.
 
 use super::slurm_survey;
+use crate::shared::batch_limits::{BatchLimits, DEVICES_AT_ONCE_MAX};
 use crate::{JobError, Run};
 use futures_util::StreamExt;
 use futures_util::future::{Either, select};
@@ -50,6 +51,11 @@ pub trait Rollout: Sync {
 
     fn has_failed(end: &Self::End) -> bool;
 
+    /// Whether the child has failed without making its device worse.
+    fn is_unharmed(_end: &Self::End) -> bool {
+        false
+    }
+
     /// Whether the child has left the device in service in Slurm.
     fn is_resumed(end: &Self::End) -> bool;
 
@@ -72,7 +78,7 @@ pub trait Rollout: Sync {
 pub struct Window<'a, R: Rollout> {
     run: &'a Run,
     rollout: &'a R,
-    failures_max: usize,
+    limits: BatchLimits,
     pub ends: Ends<R>,
     /// The devices in the order in which they ended.
     pub order: Vec<String>,
@@ -83,12 +89,28 @@ pub struct Window<'a, R: Rollout> {
 }
 
 impl<'a, R: Rollout> Window<'a, R> {
-    pub fn new(run: &'a Run, rollout: &'a R, failures_max: usize) -> Self {
+    pub fn new(run: &'a Run, rollout: &'a R, limits: BatchLimits) -> Self {
         let (ends, order, resumed, unchecked) = Default::default();
-        Window { run, rollout, failures_max, ends, order, resumed, unchecked }
+        Window { run, rollout, limits, ends, order, resumed, unchecked }
     }
 
-    pub async fn run(&mut self, devices: &[String], at_once: usize) -> Result<(), JobError> {
+    /// Takes `others` by the batch, and then `alone` one by one.
+    pub async fn run(&mut self, others: &[String], alone: &[String]) -> Result<(), JobError> {
+        self.run_some(others, DEVICES_AT_ONCE_MAX).await?;
+        self.run_some(alone, 1).await
+    }
+
+    /// How many children may run. Under a default limit, a failed device keeps its place, so that
+    /// no more than one batch is ever down.
+    fn places(&self, failures: usize) -> usize {
+        match self.limits {
+            BatchLimits { failures_max, .. } if failures >= failures_max => 0,
+            BatchLimits { size, counts_only_harm: true, .. } => size.saturating_sub(failures),
+            BatchLimits { size, .. } => size,
+        }
+    }
+
+    async fn run_some(&mut self, devices: &[String], at_once: usize) -> Result<(), JobError> {
         let Window { run, rollout, .. } = *self;
         let has =
             |mark: Mark, name: &str| run.environment().recorded_value(&mark.key(name)).is_some();
@@ -103,15 +125,13 @@ impl<'a, R: Rollout> Window<'a, R> {
             if has(Mark::End, name) { self.add_end(child.await?) } else { live.push(child) }
         }
         loop {
-            let may_start = live.len() < at_once
-                && self.count_failures(&mut begun) < self.failures_max
+            let may_start = live.len() < self.places(self.count_failures(&mut begun)).min(at_once)
                 && new.iter().any(|name| self.may_start(name, devices));
             if may_start || live.is_empty() && !devices.is_empty() {
                 Box::pin(self.check_resumed(&mut live)).await?;
             }
             let failures = self.count_failures(&mut begun);
-            while live.len() < at_once
-                && failures < self.failures_max
+            while live.len() < self.places(failures).min(at_once)
                 && run.stop_reason().is_none()
                 && let Some(at) = new.iter().rposition(|name| self.may_start(name, devices))
             {
@@ -145,7 +165,8 @@ impl<'a, R: Rollout> Window<'a, R> {
         begun.retain(|name| !self.ends.contains_key(*name));
         let recorded =
             |name: &&String| self.run.environment().recorded_value(&Mark::Failed.key(name));
-        self.ends.values().filter(|end| R::has_failed(end)).count()
+        let is_excused = |end| self.limits.counts_only_harm && R::is_unharmed(end);
+        self.ends.values().filter(|end| R::has_failed(end) && !is_excused(end)).count()
             + begun.iter().filter_map(recorded).count()
     }
 

@@ -4,6 +4,7 @@
 use super::action_context::DeviceActionContext;
 use super::action_params::{DeviceActionParams, ParsedDeviceAction};
 use super::{action_params, gentle_step, multi_device, preconditions, quorum_guard, slurm_survey};
+use crate::shared::batch_limits::DEVICES_AT_ONCE_MAX;
 use crate::{JobError, Run};
 use futures_util::future::{join_all, try_join};
 use serde_json::{Map, Value};
@@ -26,7 +27,7 @@ pub(super) async fn preview_action(
     let machines = Vec::from_iter(machines);
     let mut lines = Map::new();
     let mut gone = Vec::new();
-    for machines in machines.chunks(multi_device::CONCURRENCY_MAX) {
+    for machines in machines.chunks(DEVICES_AT_ONCE_MAX) {
         let mut asked = Vec::new();
         for machine in machines {
             asked.push(describe_planned_steps(machine));
@@ -38,8 +39,9 @@ pub(super) async fn preview_action(
             // check of later devices.
             let stays_away = steps.is_ok() && matches!(call.verb, ParsedDeviceAction::SetPower(_));
             gone.extend(quorum_guard::affected_cluster_node(machine).filter(|_| stays_away));
+            let slurm = out.remove(machine.name()).filter(|_| steps.is_ok());
+            let slurm = slurm.map(|it| format!("; {it}")).unwrap_or_default();
             let line = steps.unwrap_or_else(|error| format!("{}: {error}", error.outcome().name()));
-            let slurm = out.remove(machine.name()).map(|it| format!("; {it}")).unwrap_or_default();
             lines.insert(machine.name().to_owned(), format!("{line}{slurm}").into());
         }
     }

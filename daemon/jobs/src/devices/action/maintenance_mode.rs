@@ -9,7 +9,10 @@ use super::vcenter::{self, ENTER, EXIT};
 use super::{preconditions, slurm_drain};
 use crate::JobError;
 use crate::devices::access_rights::CallerDevicePermits;
+use crate::shared::batch_limits::has_safe_defaults;
 use tiebeam_core::device_action_state::DAY_US;
+use tiebeam_devices::check::Failure;
+use tiebeam_devices::liveness::Liveness;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::vcenter::VcenterHost;
 use tiebeam_proto::record::JobRecord;
@@ -30,26 +33,38 @@ fn is_allowed(machine: &DeviceActionContext<'_>) -> bool {
     device.entry.host.is_some() && (!run.needs_permit(&state) || has_grant())
 }
 
-async fn poll_or_warn(machine: &DeviceActionContext<'_>) -> Result<Option<VcenterHost>, JobError> {
-    let polled = vcenter::poll_host(machine).await?.transpose();
-    Ok(polled.unwrap_or_else(|failure| {
-        machine.warn(format!("vCenter cannot be asked for its VMs: {}", failure.why));
-        None
+/// Why a host of which vCenter tells nothing may have VMs. A dead host has none, and must be
+/// restarted without vCenter, which may have run on it.
+async fn doubt_about_vms(
+    machine: &DeviceActionContext<'_>,
+    failure: &Failure,
+) -> Result<Option<String>, JobError> {
+    let status = machine.probe_status().await?;
+    let is_dead = matches!(status.state, Some(Liveness::Off | Liveness::Hung))
+        || status.state == Some(Liveness::Unknown) && status.power.is_err();
+    let may_pass =
+        is_dead || SharedArgs::read(machine.run.params()).busy || !has_safe_defaults(machine.run);
+    Ok((!may_pass).then(|| {
+        format!("it may be in use: vCenter cannot be asked for its VMs ({})", failure.why)
     }))
 }
 
-/// The number of VMs that the action would kill. vCenter goes on listing the VMs of a dead host, so
-/// those do not count.
-pub(super) async fn running_vms(machine: &DeviceActionContext<'_>) -> Result<usize, JobError> {
+/// Why the action would or might kill VMs. vCenter goes on listing the VMs of a dead host, so those
+/// do not count.
+pub(super) async fn in_use_reason(
+    machine: &DeviceActionContext<'_>,
+) -> Result<Option<String>, JobError> {
     let has_drained = machine.run.environment().recorded_value(ENTERS_KEY).is_some();
     if !has_drained && SharedArgs::read(machine.run.params()).drain && is_allowed(machine) {
-        return Ok(0);
+        return Ok(None);
     }
-    let host = poll_or_warn(machine).await?;
-    let serving = host.filter(|host| host.is_connected && !host.is_in_maintenance);
-    let count = serving.map_or(0, |host| host.guests.len());
-    let is_off = count > 0 && machine.probe_status().await?.has_power_state("off");
-    Ok(if is_off { 0 } else { count })
+    let count = match vcenter::poll_host(machine).await? {
+        Some(Err(failure)) => return doubt_about_vms(machine, &failure).await,
+        Some(Ok(host)) if host.is_connected && !host.is_in_maintenance => host.guests.len(),
+        _ => 0,
+    };
+    let is_idle = count == 0 || machine.probe_status().await?.has_power_state("off");
+    Ok((!is_idle).then(|| format!("it is in use: running VMs {count}")))
 }
 
 /// Performs `drain`. Returns whether `resume` applies to vCenter. That is decided now, because the
@@ -83,11 +98,15 @@ pub(super) async fn was_out(machine: &DeviceActionContext<'_>) -> Result<bool, J
 async fn drain(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
     let began_s = slurm_drain::begin_drain(machine).await?;
     let decide = async {
-        match poll_or_warn(machine).await? {
-            None if machine.device.entry.scheduler.is_none() => {
-                Err(JobError::Declined("it cannot be drained without vCenter".to_owned()))
+        match vcenter::poll_host(machine).await?.transpose() {
+            Err(failure) if machine.device.entry.scheduler.is_none() => Err(JobError::Declined(
+                format!("it cannot be drained without vCenter: {}", failure.why),
+            )),
+            Err(failure) => {
+                let doubt = doubt_about_vms(machine, &failure).await?;
+                preconditions::decline_if(doubt.map(|why| why + "; see `busy`")).map(|()| None)
             }
-            host => Ok(host.filter(|host| host.is_connected).map(|host| host.is_in_service())),
+            Ok(host) => Ok(host.filter(|host| host.is_connected).map(|host| host.is_in_service())),
         }
     };
     let Some(enters) = machine.memoize(ENTERS_KEY, decide).await? else {
@@ -124,7 +143,10 @@ pub(super) async fn revert_drain(
 /// Ends the host's maintenance mode if a reboot began it.
 pub(super) async fn resume(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
     let decide = async {
-        let host = poll_or_warn(machine).await?;
+        let host = vcenter::poll_host(machine).await?.transpose().unwrap_or_else(|failure| {
+            machine.warn(format!("vCenter cannot be asked for its state: {}", failure.why));
+            None
+        });
         let is_own = is_own_maintenance(machine, host.as_ref())?;
         Ok(host.is_none_or(|host| !host.is_in_service()).then_some(is_own))
     };

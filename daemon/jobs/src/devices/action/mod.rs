@@ -2,9 +2,9 @@
 //!
 //! `action_params` validates the call. `multi_device` starts a child job for each device, and
 //! `dry_run` previews the action. For one device, `action_context` polls and sends requests,
-//! `preconditions` and `quorum_guard` check the rules. `slurm_drain` and `maintenance_mode` take
-//! the device out of service. The action itself is in `set_power`, `restart_escalation` or
-//! `run_program`, and `boot_wait` decides whether a machine is back.
+//! `preconditions`, `put_aside` and `quorum_guard` check the rules. `slurm_drain` and
+//! `maintenance_mode` take the device out of service. The action itself is in `set_power`,
+//! `restart_escalation` or `run_program`, and `boot_wait` decides whether a machine is back.
 //!
 //! A new master runs the job function again from the start, possibly in a newer version. Every poll
 //! that affects a decision is therefore memoized, and the keys of memoized values and commands must
@@ -23,6 +23,7 @@ pub(crate) mod multi_device;
 mod network_boot;
 pub(crate) mod poll_timer;
 pub(crate) mod preconditions;
+pub(crate) mod put_aside;
 pub(crate) mod quorum_guard;
 mod restart_baseline;
 mod restart_escalation;
@@ -83,8 +84,15 @@ pub(crate) async fn run_device_action(run: Run) -> Result<Value, JobError> {
         }
         other => other.err().unwrap_or(Outcome::Ok),
     };
+    if outcome == Outcome::Declined {
+        job_output.put_aside = ended.as_ref().is_err_and(put_aside::is_cause_of);
+        job_output.result = Some(outcome.name().to_owned());
+    }
+    job_output.unharmed = outcome == Outcome::Failed
+        && (job_output.was_down || !machine.may_have_reached_device()?);
     if job_output.result.is_none() {
-        let fault = ended.as_ref().err().and_then(JobError::partial_output).and_then(Value::as_str);
+        let error = ended.as_ref().err().filter(|error| !put_aside::is_cause_of(error));
+        let fault = error.and_then(JobError::partial_output).and_then(Value::as_str);
         job_output.result = Some(fault.unwrap_or(outcome.name()).to_owned());
     }
     let name = machine.name();

@@ -3,10 +3,10 @@
 
 use super::action_params::{DURATION_MAX_S, DeviceActionParams};
 use super::child_jobs::{Rollout, Window};
-use super::{action_params, gentle_step, slurm_resume, slurm_survey};
+use super::{action_params, gentle_step, put_aside, slurm_resume, slurm_survey};
 use crate::devices::failed_selector::Failures;
 use crate::framework::environment::{ChildJobOptions, ChildJobRequest};
-use crate::shared::node_batches::BatchLimits;
+use crate::shared::batch_limits::BatchLimits;
 use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -17,16 +17,6 @@ use tiebeam_devices::{check, duplicates};
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{Outcome, natural};
 
-/// Default number of concurrent child jobs, if `batch` is not given.
-const DEFAULT_CONCURRENCY: usize = 50;
-/// Maximum number of concurrent child jobs. The job scheduler examines only the first 1,000 waiting
-/// jobs. This limit stays well below that, so that one job's children cannot keep other jobs from
-/// being examined.
-pub(crate) const CONCURRENCY_MAX: usize = 200;
-/// The default failure limit for large restarts, as (devices, failures). A restart of more than
-/// that many devices stops after that many failures, so that a kernel which does not boot cannot
-/// take down the whole fleet.
-const LARGE_RESTART_LIMIT: (usize, usize) = (10, 5);
 /// Maximum number of child job failures that the parent job lists in its error. The same limit
 /// applies to the child jobs' warnings.
 const REPORTED_MAX: usize = 5;
@@ -51,7 +41,10 @@ impl DeviceChildJobResult {
         let outcome = record.outcome.unwrap_or(Outcome::Indeterminate);
         let mut output = json!({"result": outcome.name(), "job": record.job});
         let own = record.result.result_output.as_ref().map_or(&Value::Null, |all| &all[name]);
-        for key in ["result", "by", "may_still_run"].into_iter().filter(|key| !own[key].is_null()) {
+        for key in ["result", "by", "may_still_run", "put_aside", "unharmed"]
+            .into_iter()
+            .filter(|key| !own[key].is_null())
+        {
             output[key] = own[key].clone();
         }
         if let Some(text) = own["output"].as_str().filter(|text| !text.is_empty()) {
@@ -132,16 +125,9 @@ pub(crate) async fn run_on_many_devices(
     };
     let [others, members] = run.memoize_across_reruns("order", order).await?;
     let count = others.len() + members.len();
-    let BatchLimits { size, mut failures_max } = BatchLimits::from_params(run, count);
-    if args.stop_after_failures.is_none() && call.is_restart() && count > LARGE_RESTART_LIMIT.0 {
-        failures_max = LARGE_RESTART_LIMIT.1;
-    }
     let fleet = MultiDeviceActionRunner { run, call, count, term: run.raft_term() };
-    let mut window = Window::new(run, &fleet, failures_max);
-    window
-        .run(&others, args.batch.map_or(DEFAULT_CONCURRENCY, |_| size.min(CONCURRENCY_MAX)))
-        .await?;
-    window.run(&members, 1).await?;
+    let mut window = Window::new(run, &fleet, BatchLimits::of(run, call.work(), count, None));
+    window.run(&others, &members).await?;
     fleet.merge_results(others.iter().chain(&members), &window)
 }
 
@@ -161,7 +147,11 @@ impl<'a> MultiDeviceActionRunner<'a> {
         }
         let left_out = results.iter().filter_map(|(_, end)| end.unresumed_node.as_deref());
         slurm_resume::warn_of_left_out(self.run, left_out.collect());
-        let bad = Vec::from_iter(results.iter().filter(|(_, end)| end.outcome != Outcome::Ok));
+        let mut bad = Vec::from_iter(results.iter().filter(|(_, end)| end.outcome != Outcome::Ok));
+        if bad.iter().any(|(_, end)| end.outcome != Outcome::Declined) || bad.len() < self.count {
+            let aside = bad.extract_if(.., |(_, end)| end.output["put_aside"] == true);
+            put_aside::warn_of(self.run, aside.map(|(name, _)| name.as_str()));
+        }
         let count_of = |outcome| bad.iter().filter(|(_, end)| end.outcome == outcome).count();
         let not_run = self.count - results.len();
         let outcome = match self.run.stop_reason() {
@@ -224,6 +214,10 @@ impl Rollout for MultiDeviceActionRunner<'_> {
 
     fn has_failed(end: &Self::End) -> bool {
         matches!(end.outcome, Outcome::Failed | Outcome::Indeterminate)
+    }
+
+    fn is_unharmed(end: &Self::End) -> bool {
+        end.output["unharmed"] == true
     }
 
     fn is_resumed(end: &Self::End) -> bool {

@@ -7,6 +7,8 @@ use super::action_context::{
 };
 use super::{action_params, preconditions, set_power};
 use crate::JobError;
+use crate::shared::batch_limits::has_safe_defaults;
+use tiebeam_devices::polled_machine_status::MachinePowerAndBootStatus;
 use tiebeam_devices::probe_action_request::{
     BmcPowerAction, BootOverride, BootOverrideReport, DeviceActionRequest,
 };
@@ -137,17 +139,18 @@ impl NetworkBoot {
     }
 
     /// Takes the override back if it is left. `ended` says whether the machine is known to have
-    /// booted. Before that, its firmware may not have read the override yet.
+    /// booted. Before that, its firmware may not have read the override yet. Returns whether it has
+    /// booted without using the override.
     pub async fn finish(
         &self,
         machine: &DeviceActionContext<'_>,
         ended: Result<bool, &JobError>,
-    ) -> Result<(), JobError> {
+    ) -> Result<bool, JobError> {
         let Some(BootOverrideReport {
             previous, previous_mode, is_permanent, is_unconfirmed, ..
         }) = self.first.clone()
         else {
-            return Ok(());
+            return Ok(false);
         };
         let has_acted = machine.current_job()?.has_logged_device_request();
         match ended {
@@ -158,10 +161,12 @@ impl NetworkBoot {
                 } else if let Some(previous) = previous {
                     machine.warn(format!("its earlier boot override is replaced: {previous}"));
                 }
-                return Ok(());
+                return Ok(false);
             }
             // The master is handing the job over.
-            Err(error) if error.outcome() == Outcome::Indeterminate && !has_acted => return Ok(()),
+            Err(error) if error.outcome() == Outcome::Indeterminate && !has_acted => {
+                return Ok(false);
+            }
             Err(error) => machine.give_up(error).await?,
         }
         // A system that was installed in the new mode needs that mode to boot.
@@ -176,18 +181,30 @@ impl NetworkBoot {
                 .await
             {
                 Ok(answer) if answer.sent == DeviceRequestDeliveryStatus::Complete => {
-                    if ended.is_ok() && parse_report(&answer).was_unused {
-                        machine.warn(
-                            "it has not used the network boot, and probably runs from its disk",
-                        );
-                    }
-                    return Ok(());
+                    return Ok(ended.is_ok() && parse_report(&answer).was_unused);
                 }
                 Ok(answer) => parse_report(&answer).failure.unwrap_or_default(),
                 Err(error) => error.to_string(),
             };
         }
         machine.warn(format!("its next boot may still be from the network: {why}"));
-        Ok(())
+        Ok(false)
     }
+}
+
+/// Some BMCs never clear `Once`, so only the old host key proves that the old system runs.
+pub(super) fn report_unused(
+    machine: &DeviceActionContext<'_>,
+    status: &MachinePowerAndBootStatus,
+) -> Result<(), JobError> {
+    if status.login.is_ok() && status.host_key.is_none() && has_safe_defaults(machine.run) {
+        return Err(JobError::failed(
+            "it has not used the network boot, and has its old host key. Check that its firmware \
+             allows PXE in this boot mode. A diskless machine needs no `boot`",
+        ));
+    }
+    if status.host_key.is_none() {
+        machine.warn("it has not used the network boot, and probably runs from its disk");
+    }
+    Ok(())
 }

@@ -2,7 +2,7 @@
 
 use super::action_context::{DeviceActionContext, failed_check_to_job_error};
 use super::action_params::ParsedDeviceAction;
-use super::{action_params, maintenance_mode, quorum_guard, slurm_drain};
+use super::{action_params, maintenance_mode, put_aside, quorum_guard, slurm_drain};
 use crate::JobError;
 use crate::devices::access_rights::CallerDevicePermits;
 use crate::devices::status_advice;
@@ -64,8 +64,12 @@ pub(crate) async fn check_preconditions_once(
     if job.direct_device_action().is_none() {
         return Ok(());
     }
-    let followed =
-        async { Ok(status_advice::find_recommending_rule(run, registry, call, device).await) };
+    let followed = async {
+        Ok(match action_params::SharedArgs::read(run.params()).rule {
+            Some(name) => Some(name.to_owned()),
+            None => status_advice::find_recommending_rule(run, registry, call, device).await,
+        })
+    };
     let admitted = async { Ok(try_join(check_preconditions(machine), followed).await?.1) };
     machine.memoize(ADVICE_KEY, admitted).await.map(drop)
 }
@@ -76,9 +80,9 @@ pub(crate) async fn check_preconditions(
 ) -> Result<BmcComputerSystem, JobError> {
     let call = machine.call;
     let environment = machine.run.environment();
-    if let Some(own) = check_device_not_held(machine)?.filter(|_| call.is_disruptive()) {
-        machine.warn(format!("it is {own}; only a hold with `strict` stops its holder"));
-    }
+    put_aside::check_holds(machine)?;
+    check_device_not_held(machine)?;
+    put_aside::check_slurm(machine).await?;
     call.check_force_has_reason(machine.current_job()?.record.reason.as_deref())?;
     if call.is_restart() && !call.is_forced {
         let why = restart_limit_reason(
@@ -95,16 +99,12 @@ pub(crate) async fn check_preconditions(
 
 /// Declines the job if the device is unregistered or has a hold (reservation) that excludes this
 /// job. Uses the latest configuration, because a hold may have been placed while the job waited.
-/// Returns a hold that lets the job pass.
-pub(crate) fn check_device_not_held(
-    machine: &DeviceActionContext<'_>,
-) -> Result<Option<Hold>, JobError> {
+pub(crate) fn check_device_not_held(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
     let state = machine.run.environment().latest_state();
     let is_gone = state.config.get_by_segments(&["devices", machine.name()]).is_none();
     decline_if(is_gone.then(|| "it is not registered any more".to_owned()))?;
     let job = machine.current_job()?;
     let parent = job.record.part_of().map(|(parent, _)| parent);
-    let mut own = None;
     for name in
         [machine.name()].into_iter().chain(duplicates::other_names(&state.config, machine.name()))
     {
@@ -113,9 +113,8 @@ pub(crate) fn check_device_not_held(
             let place = if name == machine.name() { "" } else { "under another name, " };
             return Err(JobError::Declined(format!("{place}it is {hold}")));
         }
-        own = Some(hold);
     }
-    Ok(own)
+    Ok(())
 }
 
 /// Checks that one of the caller's permits still covers the device, which may have left the
@@ -158,9 +157,9 @@ pub(crate) async fn in_use_reason(
     if !ends_work || action_params::SharedArgs::read(run.params()).busy {
         return Ok(None);
     }
-    match Box::pin(maintenance_mode::running_vms(machine)).await? {
-        0 => jobs_or_users(machine).await,
-        count => Ok(Some(format!("it is in use: running VMs {count}"))),
+    match Box::pin(maintenance_mode::in_use_reason(machine)).await? {
+        None => jobs_or_users(machine).await,
+        why => Ok(why),
     }
 }
 
@@ -236,6 +235,7 @@ pub(crate) async fn wait_until_bmc_idle(
     let mut step = None;
     let mut moved_s = began_s;
     let mut task = None;
+    let mut has_waited = false;
     loop {
         let system = verify_machine_identity(machine).await?;
         let BmcComputerSystem { starting, updating, has_told_tasks, tasks_failure, .. } =
@@ -255,7 +255,14 @@ pub(crate) async fn wait_until_bmc_idle(
         let why = task.as_ref().map(|task| format!("its BMC writes firmware ({task})"));
         let why = why.or(moves.map(|step| format!("it is starting ({step})")));
         let why = match (why, tasks_failure) {
-            (Some(why), _) => why,
+            (Some(why), _) => {
+                has_waited = true;
+                why
+            }
+            // A machine that boots looks hung.
+            (None, _) if has_waited && step.is_none() && awaits_rule(machine)? => {
+                return Err(JobError::Declined("it has just started by itself".to_owned()));
+            }
             (None, None) => return Ok(system),
             (None, Some(failure)) => {
                 let why = format!("its BMC's tasks cannot be read ({})", failure.why);
@@ -274,6 +281,12 @@ pub(crate) async fn wait_until_bmc_idle(
     }
 }
 
+/// Whether the job's first request is still to come, and depends on an advice rule.
+fn awaits_rule(machine: &DeviceActionContext<'_>) -> Result<bool, JobError> {
+    Ok(action_params::SharedArgs::read(machine.run.params()).rule.is_some()
+        && !machine.current_job()?.has_logged_device_request())
+}
+
 /// All requests of a job share one wait for a BMC that answers 503.
 async fn has_retried_enough(machine: &DeviceActionContext<'_>) -> Result<bool, JobError> {
     let since_s = machine.memoize_cluster_time("tasks-unavailable").await?;
@@ -288,15 +301,21 @@ pub(crate) async fn prepare_send_and_choose_node(
     check_permit_covers_device(machine)?;
     quorum_guard::prepare_node_outage(machine).await?;
     let job = machine.current_job()?;
-    if !job.has_logged_device_request()
-        && machine.now_s() >= job.submitted_us / 1_000_000 + RECHECK_AFTER_S
-    {
-        check_not_in_use(machine).await?;
+    if !job.has_logged_device_request() {
+        let is_late = machine.now_s() >= job.submitted_us / 1_000_000 + RECHECK_AFTER_S;
+        if is_late || action_params::SharedArgs::read(machine.run.params()).drain {
+            put_aside::check_slurm(machine).await?;
+        }
+        if is_late {
+            check_not_in_use(machine).await?;
+        }
+        Box::pin(status_advice::check_rule_applies(machine)).await?;
     }
     let actor = machine.choose_sender_node().await?;
     // Do not await anything between these checks and proposing the raft log entry that starts the
     // request. The checked conditions could change during an await.
     machine.ensure_not_stopped()?;
+    put_aside::check_holds(machine)?;
     check_device_not_held(machine)?;
     quorum_guard::check_quorum_survives(machine, &[])?;
     Ok(actor)

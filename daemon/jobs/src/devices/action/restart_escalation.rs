@@ -6,7 +6,7 @@ use super::action_context::{
     RESTORE_POLICY,
 };
 use super::action_result::DeviceActionOutput;
-use super::network_boot::NetworkBoot;
+use super::network_boot::{self, NetworkBoot};
 use super::restart_baseline::{Before, verify_checks, wait_until_back};
 use super::slurm_resume::Standing;
 use super::{
@@ -15,6 +15,7 @@ use super::{
 use crate::JobError;
 use futures_util::future::try_join;
 use serde_json::json;
+use tiebeam_devices::liveness::Liveness;
 use tiebeam_devices::polled_machine_status::{self, MachinePowerAndBootStatus};
 use tiebeam_devices::probe_action_request::{BmcPowerAction, DeviceActionRequest};
 use tiebeam_devices::probe_protocol::BmcComputerSystem;
@@ -70,6 +71,8 @@ pub(super) async fn restart_device(
         Before::new(machine, status, &system, checks).await
     };
     let Before { status, mut signs, checks, standing } = machine.memoize("sight", before).await?;
+    job_output.was_down = status.has_power_state("off")
+        || status.state == Some(Liveness::Hung) && machine.device.target.has_liveness_check();
     let mut escalation = RebootEscalationRunner {
         machine,
         job_output,
@@ -96,7 +99,7 @@ pub(super) async fn restart_device(
         ended = Box::pin(wait_until_back(machine, &signs, &status, job_output)).await;
     }
     let has_booted = ended.as_ref().map(|()| status.is_up() || status.has_new_host_key());
-    Box::pin(network_boot.finish(machine, has_booted)).await?;
+    let was_unused = Box::pin(network_boot.finish(machine, has_booted)).await?;
     if let Some(error) = ended.as_ref().err().filter(|_| may_go_off) {
         let _ = Box::pin(gentle_step::cover_late_shutdown(machine, error)).await;
     }
@@ -104,6 +107,9 @@ pub(super) async fn restart_device(
         job_output.result = Some("left off".to_owned());
     }
     ended?;
+    if was_unused {
+        network_boot::report_unused(machine, &status)?;
+    }
     job_output.host_key.clone_from(&status.host_key);
     // The verdict of an older master has no key.
     if machine.call.boots_network && status.has_new_host_key() && status.host_key.is_none() {

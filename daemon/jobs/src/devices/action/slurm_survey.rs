@@ -1,5 +1,4 @@
-//! Asks Slurm about many machines at once, before and during a rollout. Without an answer, the
-//! rollout goes on, unless it selects by `group:sinfo`.
+//! Asks Slurm about many machines at once, before and during a rollout.
 
 use super::action_context::CONTACT_WAIT_S;
 use super::slurm_drain::POLL_TIMEOUT_S;
@@ -16,12 +15,10 @@ use tiebeam_devices::hostlist::compress_names;
 use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollRequest};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::slurm_node_state::{
-    indicates_running_jobs, is_in_service, is_not_responding, is_out_of_service, is_still_dead,
-    parse_drain_job_id,
+    indicates_running_jobs, is_in_service, is_not_responding, is_out_of_service, is_put_aside,
+    is_still_dead, parse_drain_job_id,
 };
 
-/// The most reasons that a plan's warning lists.
-const REASONS_MAX: usize = 5;
 const CONTACT_POLLS_PER_S: u64 = 4;
 
 /// A new master has not yet heard from the nodes that reach Slurm, so this waits a moment for them.
@@ -128,6 +125,20 @@ pub(super) async fn foreign_reasons(
     reports.filter_map(|(name, report)| Some((name, report.map(read).transpose()?))).collect()
 }
 
+/// Describes each machine with a reason that a resume would not lift. A machine about which Slurm
+/// has not answered gets the query's failure.
+pub(super) async fn lasting_reasons(
+    run: &Run,
+    devices: &[Device],
+) -> BTreeMap<String, Result<String, Failure>> {
+    let read = |report: DeviceCheckReport| {
+        let reason = reason(&report).filter(|it| is_put_aside(state(&report), it))?;
+        Some(format!("Slurm has it as {} ({reason})", state(&report)))
+    };
+    let reports = ask(run, devices, DevicePollRequest::default()).await.into_iter();
+    reports.filter_map(|(name, report)| Some((name, report.map(read).transpose()?))).collect()
+}
+
 pub(crate) fn warn_of_unchecked<'a>(run: &Run, names: impl IntoIterator<Item = &'a str>) {
     run.warn_once(format!(
         "{:.300}: Slurm did not answer afterwards, so a failed health check may have gone \
@@ -136,26 +147,15 @@ pub(crate) fn warn_of_unchecked<'a>(run: &Run, names: impl IntoIterator<Item = &
     ));
 }
 
-pub(crate) async fn warn_if_out_of_service(run: &Run, devices: &[Device]) {
-    let found = out_of_service(run, devices).await;
-    let mut names = BTreeMap::<&str, Vec<&str>>::new();
-    found.iter().for_each(|(name, text)| names.entry(text).or_default().push(name));
-    for (text, names) in names.into_iter().take(REASONS_MAX) {
-        run.warn(format!("{:.300}: {text}; `!group:sinfo` leaves it out", compress_names(names)));
-    }
-}
-
-pub(crate) async fn warn_of_power_saving(run: &Run, devices: &[Device]) {
+/// Why each machine that Slurm may switch off during a firmware write must not be updated.
+pub(crate) async fn power_saving_refusals(
+    run: &Run,
+    devices: &[Device],
+) -> BTreeMap<String, String> {
     let flags = DevicePollRequest { reads_power_saving: true, ..DevicePollRequest::default() };
-    let exposed = find(run, devices, flags, |it| it.details.get("suspend_s").map(drop)).await;
-    if !exposed.is_empty() {
-        run.warn(format!(
-            "{:.300}: Slurm's power saving switches a drained node off after SuspendTime, even \
-             during the write. Set SuspendExcStates=DRAIN (from Slurm 23.02 on), or list the \
-             nodes in SuspendExcNodes",
-            compress_names(exposed.keys().map(String::as_str))
-        ));
-    }
+    const WHY: &str = "Slurm's power saving would switch it off, even during the write. Set \
+        SuspendExcStates=DRAIN (from Slurm 23.02 on), or list it in SuspendExcNodes";
+    find(run, devices, flags, |it| it.details.get("suspend_s").map(|_| WHY.to_owned())).await
 }
 
 /// The devices of the job's `devices`. Slurm is asked only for `group:sinfo`.
@@ -177,11 +177,6 @@ pub(crate) async fn select_devices(
     let is_out = |report: &DeviceCheckReport| reason(report).is_some() && !is_left_drained(report);
     group.retain(|name| reports[*name].as_ref().is_ok_and(is_out));
     names.extend(select(group)?);
-    let left_out = &select(Vec::new())? - &names;
-    if !left_out.is_empty() {
-        let left_out = compress_names(left_out.iter().map(String::as_str));
-        run.warn(format!("{left_out:.300}: left out by `!group:sinfo`"));
-    }
     if names.is_empty() {
         run.warn("no device is selected");
     }
