@@ -7,7 +7,9 @@ route:
       receiver: tiebeam
       # Tiebeam can recognise a storm only if all machines are in one group.
       group_by: [alertname]
-      group_wait: 30s
+      # It must exceed Prometheus' scrape_interval plus its evaluation_interval, or a storm comes
+      # in parts.
+      group_wait: 3m
       group_interval: 5m
       repeat_interval: 15m
       continue: true

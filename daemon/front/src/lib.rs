@@ -67,6 +67,7 @@ pub struct ApiServerSharedState {
     /// The acceptor for connections from other cluster nodes. Unset while the server accepts only
     /// clients.
     pub peers: OnceLock<Arc<dyn PeerConnectionHandler>>,
+    recent_alerts: api_v1::recent_alerts::RecentAlerts,
 }
 
 impl ApiServerSharedState {
@@ -152,6 +153,7 @@ impl ApiServer {
         let table =
             MethodTable::new(&service.method_names()).map_err(ApiServerStartError::Methods)?;
         let shared = ApiServerSharedState {
+            recent_alerts: Default::default(),
             service,
             table,
             admission: Limiter::new(),

@@ -391,6 +391,11 @@ pub trait DaemonApiService:
     ) -> BoxFuture<'static, Result<SubscriberEventStream, RpcError>>;
 
     fn count_alert(&self, _state: AlertState) {}
+
+    /// Whether the job of this request id was declined, or has failed before its first command.
+    fn has_done_nothing(&self, _user: &str, _request_id: &str) -> bool {
+        false
+    }
     fn is_plugin_job(&self, _name: &str) -> bool {
         false
     }

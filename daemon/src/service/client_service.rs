@@ -188,6 +188,17 @@ impl DaemonApiService for ClientRpcService {
         )
     }
 
+    fn has_done_nothing(&self, user: &str, request_id: &str) -> bool {
+        let state = self.engine().applied.state();
+        let job = state.requests.job_of(user, request_id);
+        let record = job.and_then(|id| self.engine().job_record(id).ok()?);
+        record.is_some_and(|(record, _)| match record.outcome {
+            Some(tiebeam_proto::Outcome::Declined) => true,
+            Some(tiebeam_proto::Outcome::Failed) => record.commands.is_empty(),
+            _ => false,
+        })
+    }
+
     fn count_alert(&self, state: AlertState) {
         self.engine().metrics.alerts.get_or_create(&[("state", state.name())]).inc();
     }

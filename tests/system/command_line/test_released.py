@@ -35,6 +35,8 @@ import tiebeam
 from lab.cluster import PASSWORD, PATIENCE, program
 
 RELEASED = Path(__file__).parents[2] / "released"
+# Each deliberate break, with words of its upgrade step in the changelog.
+BREAKS = {"POST /api/v1/alerts has lost task_name:string": "replace `task_name` by `rule`"}
 JSON_TYPES = ["array", "boolean", "number", "object", "string"]
 # The OpenAPI document has only the routes below /api/v1.
 OTHER_ROUTES = """
@@ -253,5 +255,7 @@ def test_released_scripts_still_work(cluster, interface):
                 print(f"{subject}:", *sorted(today[subject]), file=file)
     recorded = "".join(path.read_text() for path in RELEASED.glob(f"*/{name}"))
     assert recorded, f"no release has {name}"
-    broken = list(breaking_changes(recorded, today))
+    changelog = (RELEASED.parents[1] / "CHANGELOG.md").read_text()
+    announced = [change for change, step in BREAKS.items() if step in changelog]
+    broken = [change for change in breaking_changes(recorded, today) if change not in announced]
     assert not broken, "\n".join(broken)

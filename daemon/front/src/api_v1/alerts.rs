@@ -2,7 +2,8 @@
 //!
 //! The body is text from outside. The query says what runs, and an alert chooses only the device.
 
-use super::post_routes::{is_device_name, start, start_task};
+use super::post_routes::{is_device_name, start};
+use super::recent_alerts::RecentAlerts;
 use super::routes::{ApiRouteAction, ApiV1Route, ParsedApiQueryString};
 use super::{ApiHttpError, run_unrecorded_read_job};
 use crate::http_response::{self, HttpResponse};
@@ -16,13 +17,13 @@ use hyper::body::Incoming;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, SystemTime};
 use tiebeam_proto::limits::{BODY_BYTES_MAX, NESTING_MAX};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::{ErrorCode, RpcError, canonical};
 
-pub(super) const PARAMETERS: [(&str, &str); 6] = [
+pub(super) const PARAMETERS: [(&str, &str); 5] = [
     ("rule", "start what this advice rule recommends for the device now"),
-    ("task_name", "start this task on the device"),
     ("job", "start this job of a plug-in, without a device"),
     ("label", "the label that names the device (default: instance)"),
     ("max", "the most alerts that may fire at once (default: 5)"),
@@ -31,6 +32,14 @@ pub(super) const PARAMETERS: [(&str, &str); 6] = [
 pub(super) const FIRING_MAX: usize = 100;
 /// With the other words, a reason stays within 200 bytes.
 const NAME_BYTES_MAX: usize = 160;
+/// Longer than Alertmanager needs to repeat a refused group, so that a storm stays refused.
+const STORM_LIFETIME: Duration = Duration::from_secs(15 * 60);
+const SAME_LABELS_LIFETIME: Duration = Duration::from_secs(60 * 60);
+/// The most jobs of one alert that may end without doing anything. Three nodes that are notified
+/// every 15 minutes start fewer in a day.
+const ATTEMPTS_MAX: u32 = 300;
+/// Grafana fires these about itself.
+const NO_FINDINGS: [&str; 3] = ["DatasourceError", "DatasourceNoData", "TestAlert"];
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -53,11 +62,11 @@ struct Alert {
 #[derive(Clone, Copy, serde::Serialize)]
 enum Action<'a> {
     Rule(&'a str),
-    Task(&'a str),
     Job(&'a str),
 }
 
 struct Trigger<'a> {
+    context: &'a DispatchContext,
     action: Action<'a>,
     label: &'a str,
     max: usize,
@@ -84,6 +93,11 @@ impl Alert {
         line
     }
 
+    fn since(&self) -> Result<Time, RpcError> {
+        Time::parse(&self.starts_at)
+            .ok_or_else(|| RpcError::invalid("body", "`startsAt` is not a time"))
+    }
+
     fn device(&self, label: &str) -> Result<&str, RpcError> {
         let value = self.labels.get(label).map_or("", String::as_str);
         let with_port = value.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
@@ -99,12 +113,14 @@ impl Alert {
 }
 
 impl<'a> Trigger<'a> {
-    fn parse(query: &'a ParsedApiQueryString) -> Result<Trigger<'a>, RpcError> {
+    fn parse(
+        context: &'a DispatchContext,
+        query: &'a ParsedApiQueryString,
+    ) -> Result<Trigger<'a>, RpcError> {
         let rules = query.values(&["rule"]).map(Action::Rule);
-        let tasks = query.values(&["task_name"]).map(Action::Task);
         let jobs = query.values(&["job"]).map(Action::Job);
-        let [action] = Vec::from_iter(rules.chain(tasks).chain(jobs))[..] else {
-            return Err(RpcError::invalid("rule", "give exactly one of rule, task_name and job"));
+        let [action] = Vec::from_iter(rules.chain(jobs))[..] else {
+            return Err(RpcError::invalid("rule", "give either rule or job"));
         };
         let max = query.last_value("max").unwrap_or("5").parse().ok();
         let max = max.filter(|max| (1..=FIRING_MAX).contains(max));
@@ -113,6 +129,7 @@ impl<'a> Trigger<'a> {
         let is_dry_run =
             is_dry_run.map_err(|_| RpcError::invalid("dry_run", "give true or false"))?;
         Ok(Trigger {
+            context,
             action,
             label: query.last_value("label").unwrap_or("instance"),
             max,
@@ -120,74 +137,113 @@ impl<'a> Trigger<'a> {
         })
     }
 
+    fn user(&self) -> &str {
+        self.context.caller.as_ref().map_or("", |caller| &caller.user)
+    }
+
+    fn recent(&self) -> &RecentAlerts {
+        &self.context.shared.recent_alerts
+    }
+
+    /// One sender's alerts must not hold up those of another, or of another receiver.
+    fn key(&self, kind: &str, labels: &BTreeMap<String, String>) -> Value {
+        json!([kind, self.user(), self.action, self.label, self.max, self.is_dry_run, labels])
+    }
+
     /// Many alerts at once have a common cause, which no job on each device mends.
-    fn firing_alerts(&self, mut webhook: Webhook) -> Result<Vec<Alert>, RpcError> {
+    fn firing_alerts(&self, webhook: Webhook) -> Result<Vec<Alert>, RpcError> {
         if webhook.group_labels.contains_key(self.label) {
             let text = "the alerts are grouped by the device's label, which would hide a storm";
             return Err(RpcError::invalid("label", text).hint("use `group_by: [alertname]`"));
         }
-        webhook.alerts.retain(|alert| alert.status == "firing");
-        let count = webhook.alerts.len().saturating_add(webhook.truncated_alerts);
-        if count > self.max {
-            let text =
-                format!("{count} alerts fire, and `max` is {}; nothing was started", self.max);
-            let error = RpcError::new(ErrorCode::Conflict, text).field("max");
-            return Err(error.hint(
-                "look for their common cause, and silence the machines that are known to be dead",
-            ));
-        }
-        Ok(webhook.alerts)
+        let (firing, resolved): (Vec<_>, Vec<_>) =
+            webhook.alerts.into_iter().partition(|alert| alert.status == "firing");
+        resolved.iter().for_each(|alert| self.recent().remove(&self.key("job", &alert.labels)));
+        let count = firing.len().saturating_add(webhook.truncated_alerts);
+        let group = self.key("storm", &webhook.group_labels);
+        let storm = if count > self.max {
+            self.recent().set(&group, count.to_string(), STORM_LIFETIME);
+            format!("{count} alerts fire")
+        } else if let Some(before) = self.recent().get(&group).filter(|_| count > 0) {
+            format!("{before} alerts of this group fired within the last 15 minutes")
+        } else {
+            return Ok(firing);
+        };
+        let text = format!("{storm}, and `max` is {}; nothing was started", self.max);
+        Err(RpcError::new(ErrorCode::Conflict, text).field("max").hint(
+            "look for their common cause, and silence the machines that are known to be dead",
+        ))
     }
 
-    /// The same alert has the same request id on every node, so it gets one job.
-    fn call_options(&self, alert: &Alert) -> Result<Value, RpcError> {
-        let since = Time::parse(&alert.starts_at);
-        let since = since.ok_or_else(|| RpcError::invalid("body", "`startsAt` is not a time"))?;
-        let digest = canonical::digest(&json!([self.action, self.is_dry_run, alert.labels, since]));
-        let since = since.to_rfc3339();
-        let whole_seconds = since.split_once('.').map_or(&*since, |(before, _)| before);
-        Ok(json!({
-            "request_id": format!("alert-{}", canonical::hex(&digest[..16])),
-            "reason": format!("alert {} since {whole_seconds}Z", alert.name()),
-            "dry_run": self.is_dry_run,
-        }))
+    fn has_done_nothing(&self, request_id: &str) -> bool {
+        !self.is_dry_run && self.context.shared.service.has_done_nothing(self.user(), request_id)
+    }
+
+    /// The same alert has the same request id on every node, so it gets one job. It gets the next
+    /// id once that job has ended without doing anything.
+    fn request_id(&self, alert: &Alert) -> Result<String, RpcError> {
+        let identity = json!([self.action, self.is_dry_run, alert.labels, alert.since()?]);
+        let first = format!("alert-{}", canonical::hex(&canonical::digest(&identity)[..16]));
+        let mut id = first.clone();
+        for attempt in 2..=ATTEMPTS_MAX {
+            if !self.has_done_nothing(&id) {
+                break;
+            }
+            id = format!("{first}-{attempt}");
+        }
+        Ok(id)
     }
 
     /// The device's row of `device_status`, if a rule must confirm the alert.
-    async fn probe(&self, context: &DispatchContext, alert: &Alert) -> Result<Value, NoJob> {
+    async fn probe(&self, alert: &Alert) -> Result<Value, NoJob> {
+        if NO_FINDINGS.contains(&alert.name().as_str()) {
+            return Err(NoJob::Skipped("this alert is about Grafana itself".to_owned()));
+        }
         let Action::Rule(rule) = self.action else { return Ok(Value::Null) };
         let params = json!({"devices": alert.device(self.label)?, "max_age_s": 0, "rule": rule});
-        Ok(run_unrecorded_read_job(context, "device_status", params).await?["rows"][0].take())
+        let mut table = run_unrecorded_read_job(self.context, "device_status", params).await?;
+        Ok(table["rows"][0].take())
     }
 
     /// `served` has the devices for which this webhook has followed the rule.
     async fn start(
         &self,
-        context: &DispatchContext,
         alert: &Alert,
         row: &Value,
         served: &mut BTreeSet<String>,
     ) -> Result<Value, NoJob> {
-        let options = self.call_options(alert)?;
-        let started = match self.action {
-            Action::Task(task) => {
-                start_task(context, alert.device(self.label)?, task, options).await
-            }
+        let id = self.request_id(alert)?;
+        let key = self.key("job", &alert.labels);
+        let earlier = self.recent().get(&key).filter(|earlier| !self.has_done_nothing(earlier));
+        let call = match self.action {
             // Without parameters, some built-in jobs would act on all nodes.
-            Action::Job(job) if !context.shared.service.is_plugin_job(job) => {
+            Action::Job(job) if !self.context.shared.service.is_plugin_job(job) => {
                 let error =
                     RpcError::invalid("job", "no plug-in has this job").hint("see plugin_list");
                 return Err(ApiHttpError(StatusCode::NOT_FOUND, error).into());
             }
-            Action::Job(job) => start(context, json!({"job": job}), options).await,
+            Action::Job(_) if earlier.as_ref().is_some_and(|earlier| *earlier != id) => {
+                let why = "an alert with these labels has started a job within the last hour";
+                return Err(NoJob::Skipped(why.to_owned()));
+            }
+            Action::Job(job) => json!({"job": job}),
             Action::Rule(_) => {
                 let call = advised_call(row)?;
+                check_age(alert, row)?;
                 if !served.insert(row["device"].to_string()) {
                     return Err(NoJob::Skipped("another alert names the same device".to_owned()));
                 }
-                start(context, call.clone(), options).await
+                call.clone()
             }
         };
+        let since = alert.since()?.to_rfc3339();
+        let whole_seconds = since.split_once('.').map_or(&*since, |(before, _)| before);
+        let reason = format!("alert {} since {whole_seconds}Z", alert.name());
+        let options = json!({"request_id": id, "reason": reason, "dry_run": self.is_dry_run});
+        let started = start(self.context, call, options).await;
+        if started.is_ok() && earlier.is_none() && matches!(self.action, Action::Job(_)) {
+            self.recent().set(&key, id, SAME_LABELS_LIFETIME);
+        }
         started.map_err(|error| match (error.code, error.field.as_deref()) {
             (ErrorCode::Conflict, Some("request_id")) => {
                 NoJob::Skipped("this alert has had its job".to_owned())
@@ -195,6 +251,19 @@ impl<'a> Trigger<'a> {
             _ => error.into(),
         })
     }
+}
+
+/// A machine that boots looks hung, so it gets its time for that first.
+fn check_age(alert: &Alert, row: &Value) -> Result<(), NoJob> {
+    let up_s = row["up_s"].as_u64().unwrap_or(0);
+    let began = Duration::from_micros(alert.since()?.0.try_into().unwrap_or(0));
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    if now < began + Duration::from_secs(up_s) {
+        let why =
+            format!("the alert is younger than up_s ({up_s} s), so the device may be booting");
+        return Err(NoJob::Skipped(why));
+    }
+    Ok(())
 }
 
 fn advised_call(row: &Value) -> Result<&Value, NoJob> {
@@ -255,13 +324,13 @@ pub(super) async fn post(
     body: &mut Incoming,
 ) -> Result<HttpResponse, ApiHttpError> {
     let service = &context.shared.service;
-    let trigger = Trigger::parse(query)?;
+    let trigger = Trigger::parse(context, query)?;
     let alerts = trigger.firing_alerts(read_webhook(context, parts, body).await?)?;
-    let probes = join_all(alerts.iter().map(|alert| trigger.probe(context, alert))).await;
+    let probes = join_all(alerts.iter().map(|alert| trigger.probe(alert))).await;
     let (mut rows, mut served, mut status) = (Vec::new(), BTreeSet::new(), StatusCode::OK);
     for (alert, probe) in alerts.iter().zip(probes) {
         let started = match probe {
-            Ok(row) => trigger.start(context, alert, &row, &mut served).await,
+            Ok(row) => trigger.start(alert, &row, &mut served).await,
             Err(no_job) => Err(no_job),
         };
         let (state, job, why) = match started {

@@ -7,6 +7,7 @@
 mod alerts;
 mod openapi;
 mod post_routes;
+pub(crate) mod recent_alerts;
 mod response_rendering;
 mod routes;
 mod value_route;

@@ -83,7 +83,7 @@ pub(super) async fn start(
         .await
 }
 
-pub(super) async fn start_task(
+async fn start_task(
     context: &DispatchContext,
     device: &str,
     task: &str,
