@@ -34,6 +34,10 @@ pub struct Values {
     pub released: Option<u64>,
     /// The revision of the last `template_release` with `retry`.
     pub retried: Option<u64>,
+    /// Whether a server that takes turns must keep its files for now.
+    #[serde(default)]
+    #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only a watcher reports"))]
+    pub(crate) must_wait: bool,
     #[serde(skip)]
     allows_stale: bool,
 }

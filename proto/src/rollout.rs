@@ -86,3 +86,8 @@ impl TemplateRolloutStepResult {
         (!shown.is_empty()).then_some(shown)
     }
 }
+
+/// Names one try of a version of the values. A request for another try makes it a new one.
+pub fn attempt(version: &str, retried: u64) -> String {
+    format!("{version}:{retried}")
+}

@@ -125,6 +125,9 @@ pub const DATABASE_DEFAULTS: u32 = 24;
 /// From this feature level on, a rolling job stops after a failure by default, and spares machines
 /// that are put aside. A plug-in's job can have a `batch`.
 pub const SAFE_ROLLOUTS: u32 = 24;
+/// From this feature level on, every master gives turns to the servers that render, and a team can
+/// let its own servers try again.
+pub const SERVER_TURNS: u32 = 24;
 
 /// The level of the previous release. Below it a master runs only what an upgrade or a running
 /// service needs, so no other job compares the cluster's level with one up to here.

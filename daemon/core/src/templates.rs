@@ -90,9 +90,15 @@ pub fn last_release(state: &State) -> Option<u64> {
 /// The last `template_release` with `retry`, in the same form.
 pub const RETRY: [&str; 2] = ["cluster", "servers_retried"];
 
-/// The revision of the last `template_release` with `retry`.
-pub fn last_retry(state: &State) -> Option<u64> {
-    state.config.get_by_segments(&RETRY).map(|entry| entry.revision())
+/// The same for single paths, which are the keys of this map.
+pub const RETRY_BY_PATH: [&str; 2] = ["cluster", "servers_retried_at"];
+
+/// The revision of the last `template_release` with `retry` for a server that reads these paths.
+pub fn last_retry<'a>(state: &State, paths: impl Iterator<Item = &'a str> + Clone) -> Option<u64> {
+    let is_read = |at: &str| paths.clone().any(|own| tiebeam_proto::path::overlap(own, at));
+    let of_paths = state.config.children(&RETRY_BY_PATH).filter(|(at, _)| is_read(at));
+    let of_all = state.config.get_by_segments(&RETRY).map(|entry| entry.revision());
+    of_paths.map(|(_, entry)| entry.revision()).chain(of_all).max()
 }
 
 pub fn rollout_lock(template: &str) -> PathLock {

@@ -83,7 +83,7 @@ impl UnconfirmedChange {
         by_cluster_time.min(u64::try_from(by_wall_clock).unwrap_or(0))
     }
 
-    pub(crate) fn old_values_contain_secrets(&self) -> bool {
+    pub fn old_values_contain_secrets(&self) -> bool {
         let has_secret = |path: &UnconfirmedChangeUndoEntry| match &path.old {
             ConfigValueBeforeChange::Sealed(value) => contains_secret_marker(value),
             ConfigValueBeforeChange::Absent => false,

@@ -346,10 +346,20 @@ impl<'a> Installer<'a> {
         })
     }
 
+    /// A service without working files has nothing to lose, and must not wait for others.
+    fn needs_turn(&self, plan: &Plan) -> bool {
+        let has_worked = self.record.undo.as_ref().is_some_and(|undo| !undo.own.is_empty())
+            || !self.record.own.is_empty() && !self.record.is_reload_due;
+        self.request.server.lacks_turn
+            && has_worked
+            && plan.changes().all(|file| file.old.is_some())
+    }
+
     pub fn install(&mut self) -> Result<Report, String> {
         let report = self.install_files()?;
         let request = &self.request.server;
-        let must_verify = request.mode == Mode::Watch && !request.is_cached;
+        let must_verify =
+            request.mode == Mode::Watch && !request.is_cached && report.refusal.is_none();
         if !must_verify || !self.record.server.is_unverified || report.result.error.is_some() {
             return Ok(report);
         }
@@ -370,6 +380,9 @@ impl<'a> Installer<'a> {
         if self.request.is_standalone {
             if let Some(refusal) = self.refusal(&plan) {
                 return Ok(refusal);
+            }
+            if report.needs_install && self.needs_turn(&plan) {
+                return Ok(Report { refusal: Some(Refusal::NoTurn), ..Report::default() });
             }
             if !report.needs_install && self.record.has_secret == Some(plan.has_secret) {
                 return Ok(report.into());

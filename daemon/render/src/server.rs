@@ -62,6 +62,8 @@ pub struct Request {
     pub is_fallback: bool,
     pub ends_hold: bool,
     pub tries_again: bool,
+    /// Whether files that have worked must stay, until the watcher has a turn.
+    pub lacks_turn: bool,
 }
 
 /// The reason why a step has touched no file.
@@ -72,6 +74,7 @@ pub enum Refusal {
     Outdated,
     Held,
     GivenUp,
+    NoTurn,
 }
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -169,6 +172,7 @@ impl Record {
     pub fn explain(&self, refusal: Refusal) -> (&str, &'static str) {
         match refusal {
             Refusal::Outdated => ("another run has used newer inputs", "Try again"),
+            Refusal::NoTurn => ("other servers go first", "Wait for them"),
             Refusal::Held => (
                 "the files are held, because the cluster was restored",
                 "Set the newer values again. To take the restored ones, run `tiebeam render` with \

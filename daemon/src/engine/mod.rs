@@ -39,6 +39,7 @@ pub mod shared_read_index;
 pub mod sign_on;
 pub mod support_bundle_header;
 pub mod timeline_history_scan;
+pub mod turn_calls;
 pub mod unrecorded_read_results;
 pub mod value_digests;
 pub mod waiting_call_limits;
@@ -130,6 +131,7 @@ pub struct Engine {
     pub path_watchers: path_watchers::PathWatchers,
     pub value_digests: value_digests::ValueDigests,
     pub server_reports: server_reports::ServerReports,
+    pub turn_calls: turn_calls::TurnCalls,
     pub shared_read_index: shared_read_index::SharedReadIndex,
     /// Caches the number of the first job that each account owns. Earlier jobs with the same user
     /// name belong to a deleted account.

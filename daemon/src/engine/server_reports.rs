@@ -3,8 +3,11 @@
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-use tiebeam_jobs::framework::servers::Watcher;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant, UNIX_EPOCH};
+use tiebeam_jobs::framework::servers::{Key, Report, Watcher};
+use tokio::sync::Notify;
 
 const PER_USER_MAX: usize = 10_000;
 const TOTAL_MAX: usize = 50_000;
@@ -14,21 +17,18 @@ const KEPT_FOR: Duration = Duration::from_hours(24);
 
 pub struct ServerReports {
     pub since: Instant,
+    /// It begins at the wall clock's microseconds, so that it also rises over a restart.
+    last_call_number: AtomicU64,
     by_user: Mutex<HashMap<String, OfUser>>,
+    /// The reports that the master needs at once, and a signal for each new one.
+    news: Mutex<HashMap<Key, Arc<Watcher>>>,
+    pub has_news: Notify,
 }
-
-/// A report's host, template and id.
-type Key = (String, String, Option<String>);
 
 #[derive(Default)]
 struct OfUser {
     reports: HashMap<Key, (Arc<Watcher>, Instant)>,
     weight: usize,
-}
-
-fn key(watcher: &Watcher) -> Key {
-    let report = &watcher.report;
-    (report.host.clone(), report.template.clone(), report.id.clone())
 }
 
 /// The call that has brought a report. If it is dropped before its end, its client has gone away.
@@ -48,7 +48,7 @@ impl Drop for OpenCall<'_> {
         let Some(watcher) = self.watcher.take() else { return };
         let by_user = &mut *self.reports.by_user.lock();
         if let Some(own) = by_user.get_mut(&watcher.user)
-            && let Some((newest, seen)) = own.reports.get_mut(&key(&watcher))
+            && let Some((newest, seen)) = own.reports.get_mut(&watcher.key())
             && Arc::ptr_eq(newest, &watcher)
         {
             Arc::make_mut(newest).cut_after_ms = Some(seen.elapsed().as_millis() as u64);
@@ -59,6 +59,17 @@ impl Drop for OpenCall<'_> {
 fn weight(watcher: &Watcher) -> usize {
     let bytes: usize = watcher.paths.iter().map(|path| size_of::<String>() + path.len()).sum();
     1 + bytes / PATH_BYTES_PER_REPORT
+}
+
+/// Whether a report asks for a turn, begins or ends one, or may revert a change.
+fn is_news(old: Option<&Report>, new: &Report) -> bool {
+    let differs = |old: &Report| {
+        old.broke != new.broke
+            || new.batch.is_some()
+                && (&old.wants, old.has_turn, old.stopped, old.error.is_some())
+                    != (&new.wants, new.has_turn, new.stopped, new.error.is_some())
+    };
+    new.wants.is_some() || old.map_or(new.batch.is_some() || new.broke.is_some(), differs)
 }
 
 impl OfUser {
@@ -75,17 +86,32 @@ impl OfUser {
 
 impl Default for ServerReports {
     fn default() -> ServerReports {
-        ServerReports { since: Instant::now(), by_user: Mutex::default() }
+        let (by_user, news, has_news) = Default::default();
+        ServerReports {
+            since: Instant::now(),
+            last_call_number: AtomicU64::new(
+                UNIX_EPOCH.elapsed().map_or(0, |it| it.as_micros() as u64),
+            ),
+            turn_calls: Default::default(),
+            by_user,
+            news,
+            has_news,
+        }
     }
 }
 
 impl ServerReports {
     pub fn insert(&self, watcher: Watcher) -> OpenCall<'_> {
-        let watcher = Arc::new(watcher);
-        let added = weight(&watcher);
         let by_user = &mut *self.by_user.lock();
+        let call_number = self.last_call_number.fetch_add(1, Relaxed) + 1;
+        let watcher = Arc::new(Watcher { call_number, ..watcher });
+        let added = weight(&watcher);
         let own = by_user.entry(watcher.user.clone()).or_default();
-        let old = own.reports.insert(key(&watcher), (watcher.clone(), Instant::now()));
+        let old = own.reports.insert(watcher.key(), (watcher.clone(), Instant::now()));
+        if is_news(old.as_ref().map(|(old, _)| &old.report), &watcher.report) {
+            self.news.lock().insert(watcher.key(), watcher.clone());
+            self.has_news.notify_one();
+        }
         let removed = old.map_or(0, |(watcher, _)| weight(&watcher));
         own.weight = own.weight + added - removed;
         while own.weight > PER_USER_MAX {
@@ -98,6 +124,10 @@ impl ServerReports {
             largest.drop_oldest();
         }
         OpenCall { reports: self, watcher: Some(watcher) }
+    }
+
+    pub fn take_news(&self) -> Vec<Arc<Watcher>> {
+        self.news.lock().drain().map(|(_, watcher)| watcher).collect()
     }
 
     /// Each report with its age in milliseconds, which does not depend on a node's wall clock.
@@ -114,7 +144,6 @@ impl ServerReports {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tiebeam_jobs::framework::servers::Report;
 
     #[test]
     fn limits_drop_the_oldest_of_the_user_who_has_most() {
@@ -124,7 +153,7 @@ mod tests {
             for host in 0..hosts {
                 let report = Report { host: host.to_string(), ..Report::default() };
                 let (user, paths) = (user.to_owned(), paths.clone());
-                reports.insert(Watcher { user, paths, report, cut_after_ms: None }).end();
+                reports.insert(Watcher { user, paths, report, ..Watcher::default() }).end();
             }
         };
         let has = |user: &str, host: &str| {

@@ -1,6 +1,7 @@
-//! Reverts a configuration change that was not confirmed before its deadline, or whose template
-//! rollout has failed.
+//! Reverts a configuration change that was not confirmed before its deadline, or with which a
+//! template's rollout or a server has failed.
 
+use super::templates::turns;
 use super::{AddProblem, DueJobs, Feature};
 use crate::engine::Engine;
 use crate::engine::gauges::Gauges;
@@ -12,11 +13,14 @@ use tiebeam_core::access::credential_expiry::Now;
 use tiebeam_history::cause::Trigger;
 use tiebeam_history::timeline::{Problem, kinds};
 use tiebeam_jobs::framework::environment::TaskKind;
+use tiebeam_jobs::framework::servers::{Report, Watcher};
 use tiebeam_jobs::templates::due_rollouts::AutoRolloutTemplateCache;
+use tiebeam_proto::limits::REASON_BYTES_MAX;
 
 pub(super) struct DueRevert {
     job: Arc<str>,
     failed_rollout: Option<Arc<str>>,
+    failed_server: Option<Arc<Watcher>>,
 }
 
 pub(super) fn changes_to_revert(
@@ -26,21 +30,34 @@ pub(super) fn changes_to_revert(
 ) -> impl Iterator<Item = DueRevert> {
     state.unconfirmed.values().filter_map(move |change| {
         let failed_rollout = templates.failed_rollout_for_change(state, change);
-        let is_due = failed_rollout.is_some() || change.remaining_us(now) == 0;
-        is_due.then(|| DueRevert { job: change.job.clone(), failed_rollout })
+        let failed_server = turns::failure_of(&change.job).map(|it| it.server.watcher);
+        let is_due =
+            failed_rollout.is_some() || failed_server.is_some() || change.remaining_us(now) == 0;
+        is_due.then(|| DueRevert { job: change.job.clone(), failed_rollout, failed_server })
     })
 }
 
 impl DueRevert {
+    fn reason(&self) -> String {
+        let job = &self.job;
+        match (&self.failed_rollout, &self.failed_server) {
+            (Some(rollout), _) => format!("the rollout {rollout} of job {job} has failed"),
+            (None, Some(server)) => {
+                let Report { host, error, .. } = &server.report;
+                let error = error.as_deref().unwrap_or("it has died in its turn");
+                let text = format!("{host:.63} has failed with job {job}: {error}");
+                text[..text.floor_char_boundary(REASON_BYTES_MAX)].to_owned()
+            }
+            (None, None) => format!("job {job} was not confirmed in time"),
+        }
+    }
+
     pub fn to_revert_job(&self) -> DueJob {
         DueJob {
             name: "config_revert",
             key: format!("{} {:?}", self.job, self.failed_rollout),
             params: json!({"job_id": self.job}),
-            reason: match &self.failed_rollout {
-                Some(rollout) => format!("the rollout {rollout} of job {} has failed", self.job),
-                None => format!("job {} was not confirmed in time", self.job),
-            },
+            reason: self.reason(),
             triggers: [&self.job]
                 .into_iter()
                 .chain(&self.failed_rollout)

@@ -204,6 +204,7 @@ impl DaemonStartupBuilder {
             path_watchers: Default::default(),
             value_digests: Default::default(),
             server_reports: Default::default(),
+            turn_calls: Default::default(),
             shared_read_index: Default::default(),
             first_jobs: Default::default(),
             ca_files: Default::default(),

@@ -15,6 +15,7 @@ use crate::features::devices::request_deadline::TimeLeftRequest;
 use crate::features::files::fetch::HasAllFilesRequest;
 use crate::features::plugins::UserRequest;
 use crate::features::templates::servers::ReportsRequest;
+use crate::features::templates::turns::{Grants, News};
 use crate::pipeline::crash_guard::DeathsRequest;
 use crate::pipeline::daemon_restart_request::RestartRequest;
 use crate::pipeline::live_command_output::CommandOutputTailRequest;
@@ -28,7 +29,7 @@ use tiebeam_jobs::framework::environment::NodeWork;
 
 type Handler = for<'a> fn(&'a Arc<Engine>, &'a str) -> BoxFuture<'a, Result<Vec<u8>, Refusal>>;
 
-static ROUTES: [(Route, Handler); 18] = [
+static ROUTES: [(Route, Handler); 20] = [
     row::<FactsRequest>(),
     row::<DebugRequest>(),
     row::<CommandOutputTailRequest>(),
@@ -39,6 +40,8 @@ static ROUTES: [(Route, Handler); 18] = [
     row::<NodeRequest>(),
     row::<NodeWork>(),
     row::<ReportsRequest>(),
+    row::<News>(),
+    row::<Grants>(),
     row::<TimeLeftRequest>(),
     row::<HistoryCheckpointSignRequest>(),
     row::<HasAllFilesRequest>(),
@@ -100,10 +103,11 @@ mod tests {
             "facts debug database-statuses server-reports time-left has-all-files plugin-user \
              deaths key-report"
         );
-        assert_eq!(names(Method::POST, false), "output user-sync");
+        assert_eq!(names(Method::POST, false), "output server-news user-sync");
         assert_eq!(
             names(Method::POST, true),
-            "survey life errand volume-query template-preview sign-checkpoint end-bind-pause"
+            "survey life errand volume-query template-preview server-turns sign-checkpoint \
+             end-bind-pause"
         );
     }
 

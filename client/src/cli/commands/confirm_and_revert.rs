@@ -61,7 +61,7 @@ pub struct RevertUnconfirmedChangeCommand {
 impl RunnableSubcommand for RevertUnconfirmedChangeCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         // A person's wrong guess should not count as a failed job.
-        if session.screen.terminal && !session.screen.json && is_settled(session, &self.change.job)
+        if session.screen.terminal && !session.screen.json && would_fail(session, &self.change.job)
         {
             let job = &self.change.job;
             return Err(CliError::Failed {
@@ -75,11 +75,13 @@ impl RunnableSubcommand for RevertUnconfirmedChangeCommand {
     }
 }
 
-/// Whether the cluster says that no change of this job waits for a confirmation.
-fn is_settled(session: &mut CliSession, job: &str) -> bool {
-    let info = session.client().ok().and_then(|client| {
-        client.run("cluster_info", json!({}), &StartOptions::volatile()).ok()?.result_output
-    });
-    let waiting = info.as_ref().and_then(|info| info["unconfirmed"].as_array());
-    waiting.is_some_and(|all| all.iter().all(|change| change["job"] != job))
+/// Whether the cluster says that a revert of this job would fail.
+fn would_fail(session: &mut CliSession, job: &str) -> bool {
+    let Ok(client) = session.client() else { return false };
+    let info = client.run("cluster_info", json!({}), &StartOptions::volatile());
+    let info = info.ok().and_then(|result| result.result_output).unwrap_or_default();
+    let is_settled =
+        info["unconfirmed"].as_array().is_some_and(|all| all.iter().all(|it| it["job"] != job));
+    let preview = StartOptions { dry_run: true, ..StartOptions::volatile() };
+    is_settled && client.run("config_revert", json!({"job_id": job}), &preview).is_err()
 }

@@ -22,7 +22,7 @@ const STATES: [(&str, TextColour); 4] = [
 
 /// Show which servers with `tiebeam render --watch` have the present values
 ///
-///   tiebeam template servers --path app/shop --wait 5m && tiebeam confirm 11.57
+///   tiebeam template servers --path app/shop --wait 5m
 #[derive(clap::Args, Clone, Debug)]
 #[command(verbatim_doc_comment)]
 pub(super) struct ServersCommand {
@@ -54,6 +54,8 @@ fn verdict(survey: &Value, is_over: bool) -> Option<Result<(), String>> {
     let [failing, _, behind, current] = STATES.map(|(state, _)| hosts(survey, state));
     if !failing.is_empty() {
         Some(Err(format!("the values fail on {}", compress_names(failing))))
+    } else if let Some(host) = rows(survey).iter().find_map(|row| row["held_up_by"].as_str()) {
+        Some(Err(format!("the values are held up, because {host} has failed with them")))
     } else if !behind.is_empty() {
         is_over.then(|| Err(format!("the time is over; still behind: {}", compress_names(behind))))
     } else if survey["unknown_for_s"] != 0 {
@@ -76,7 +78,9 @@ fn print(session: &CliSession, survey: &Value) -> Result<(), CliError> {
     for row in rows(survey) {
         let text = |key| row[key].as_str().unwrap_or_default();
         let rank = STATES.iter().position(|(state, _)| row["state"] == *state).unwrap_or(0);
-        groups.entry((text("template"), rank, text("error"))).or_default().push(text("host"));
+        let held_up = row["held_up_by"].as_str().map(|host| format!("held up by {host}"));
+        let why = held_up.unwrap_or_else(|| text("error").to_owned());
+        groups.entry((text("template"), rank, why)).or_default().push(text("host"));
     }
     let lines = groups.into_iter().map(|((template, rank, error), hosts)| {
         let (state, colour) = STATES[rank];

@@ -96,8 +96,9 @@ function foldServers(servers) {
   const groups = new Map();
   for (const [word, tone] of Object.entries(SERVER_TONES)) {
     for (const server of servers.filter((it) => it.state === word)) {
-      const key = JSON.stringify([server.template, word, server.error]);
-      if (!groups.has(key)) groups.set(key, { ...server, tone, hosts: [] });
+      const error = server.held_up_by ? `held up by ${server.held_up_by}` : server.error;
+      const key = JSON.stringify([server.template, word, error]);
+      if (!groups.has(key)) groups.set(key, { ...server, error, tone, hosts: [] });
       groups.get(key).hosts.push(server.host);
     }
   }

@@ -3,6 +3,7 @@
 
 use super::config_schema_set::plaintext_secret_paths;
 use crate::framework::params::params;
+use crate::shared::reverts::find_revert;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -50,8 +51,8 @@ pub(crate) static REVERT: Job = Job {
         summary: "Revert a change that waits for its confirmation",
         description: "Makes a new revision with the old values, including secrets. Only the \
             change's user and `exaadm` can revert it, and the master does so when the time is \
-            over. A path that has changed since is left as it is, with a warning. Returns the \
-            diff.",
+            over. A path that has changed since is left as it is, with a warning. A change that is \
+            reverted already is no error. Returns the diff.",
         locks: |state, params| {
             let paths = state.unconfirmed_change(job_id(params)).into_iter().flat_map(|c| &c.paths);
             paths.map(|changed| PathLock::write(&changed.path)).collect()
@@ -90,6 +91,14 @@ fn cancel_auto_revert_timer(run: &Run) -> Result<UnconfirmedChange, JobError> {
 }
 
 async fn config_revert(run: Run) -> Result<Value, JobError> {
+    if allowed_change(&run).is_none()
+        && let Some(change) = run.history().job_record(job_id(run.params()))
+        && run.caller_job_visibility().can_see_job(&change.user, &change.job)
+        && let Some(revert) = find_revert(&run, &change, change.result.result_revision.unwrap_or(0))
+    {
+        run.warn(format!("job {} has reverted this change already", revert.job));
+        return Ok(json!([]));
+    }
     let mut revision = None;
     for changed in cancel_auto_revert_timer(&run)?.paths {
         let at = ConfigPath::from_unchecked(&changed.path);

@@ -16,7 +16,7 @@ mod values;
 
 use crate::framework::execution::review_changes;
 use crate::framework::params::params;
-use crate::shared::config_path_permits::definition_permits;
+use crate::shared::config_path_permits::any_permits;
 use crate::shared::template_changes::preview::{Sight, failing_templates};
 use crate::{Job, JobError, Run};
 use apply::Apply;
@@ -56,7 +56,7 @@ pub(crate) static EXPORT: Job = Job {
             None => Ok(()),
             name => document::check_name(name).map(drop),
         },
-        scope: Some(|state, caller, _| definition_permits("cluster_export", state, caller)),
+        scope: Some(|state, caller, _| any_permits("cluster_export", state, caller)),
         since_level: SITE_SAFETY,
         ..Declaration::READ
     },
@@ -115,7 +115,7 @@ pub(crate) static APPLY: Job = Job {
 fn permits_for_diff(state: &State, caller: Caller<'_>, params: &Params) -> PermitsCoveringJob {
     match Args::read(params).secrets {
         Some(_) => PermitsCoveringJob::default(),
-        None => definition_permits("cluster_diff", state, caller),
+        None => any_permits("cluster_diff", state, caller),
     }
 }
 
@@ -152,7 +152,7 @@ async fn cluster_diff(run: Run) -> Result<Value, JobError> {
     let definition = check_call(&state, run.params())?;
     let is_administrator = state.may_issue_permits(run.caller());
     // Schedules and permits are checked against their owner's rights, which a holder lacks.
-    let permits = definition_permits("cluster_diff", &state, run.caller_and_time()).permits;
+    let permits = any_permits("cluster_diff", &state, run.caller_and_time()).permits;
     let issuer = permits.first().and_then(|id| state.permits.issued.get(id)).map(|it| &*it.by);
     let owner = issuer.filter(|_| !is_administrator).unwrap_or(run.caller());
     let draft = run.fork(owner, Params::new(), State::clone(&state));

@@ -8,3 +8,4 @@ pub(crate) mod execution;
 pub(crate) mod params;
 pub mod rotation;
 pub mod servers;
+pub mod turns;

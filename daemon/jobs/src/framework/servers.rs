@@ -3,8 +3,9 @@
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use tiebeam_core::ConfigPath;
+use tiebeam_proto::rollout::attempt;
 
-/// The member `report` of a call of `values`. It is its user's own claim, and starts nothing.
+/// The member `report` of a call of `values`. It is its user's own claim.
 /// Unknown members are ignored, so that a newer watcher still gets its values.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Report {
@@ -25,6 +26,19 @@ pub struct Report {
     pub uptime_ms: Option<u64>,
     /// Whether this is the last report of a watcher that was told to stop.
     pub stopped: Option<bool>,
+    /// Present if its template takes turns.
+    pub batch: Option<String>,
+    /// The version of the values for which it asks for a turn.
+    pub wants: Option<String>,
+    pub has_turn: Option<bool>,
+    /// The `rollout::attempt` in which a command has failed, after the server had been current.
+    pub broke: Option<String>,
+    /// The `rollout::attempt` in whose turn the watcher was killed.
+    pub died: Option<String>,
+    /// The cluster's revision in that attempt.
+    pub harm_revision: Option<u64>,
+    /// The cluster's revision when its files last had the present values.
+    pub good_revision: Option<u64>,
 }
 
 /// A report, with the facts of the call that brought it.
@@ -35,6 +49,9 @@ pub struct Watcher {
     pub report: Report,
     /// How long the call had been open when its connection was cut, as by a kill.
     pub cut_after_ms: Option<u64>,
+    /// This rises with each call on one node. Nodes before 0.2.0 give 0.
+    #[serde(default)]
+    pub call_number: u64,
 }
 
 /// In the order in which servers are listed.
@@ -59,7 +76,36 @@ pub struct Server {
     pub watcher: Arc<Watcher>,
     pub age_ms: u64,
     pub state: ServerState,
+    pub present: Arc<Present>,
+    /// The host whose failure keeps this server from getting a turn.
+    pub held_up_by: Option<String>,
 }
+
+/// What the paths of a watcher have now.
+#[derive(Default)]
+pub struct Present {
+    /// By `rollout::values_version`.
+    pub version: String,
+    /// The last change of the paths, or above a missing one. Servers that also read paths of their
+    /// own differ in their versions, but have this in common after a change for all.
+    pub revision: u64,
+    /// The last change of those paths that exist.
+    pub written: u64,
+    /// The last request for another try, or 0.
+    pub retried: u64,
+}
+
+/// A server's failure that reverts a waiting change.
+#[derive(Clone)]
+pub struct Failure {
+    pub job: Arc<str>,
+    pub server: Server,
+    /// How many other servers were still waiting for the change.
+    pub spared: usize,
+}
+
+/// A watcher's template, host, user and id.
+pub type Key = ([String; 3], Option<String>);
 
 #[derive(Default)]
 pub struct Survey {
@@ -68,6 +114,10 @@ pub struct Survey {
     pub silent_nodes: Vec<u32>,
     /// For this long, the watchers of a lost node may still be on their way to another.
     pub unknown_for_s: u64,
+    /// Whether that time has only just begun, so that perhaps no watcher has called yet.
+    pub may_reconnect: bool,
+    /// The latest ones that this master has seen.
+    pub failures: Vec<Failure>,
 }
 
 const DEFAULT_SILENT_S: u32 = 90;
@@ -82,6 +132,10 @@ impl Watcher {
         [&self.report.template, &self.report.host, &self.user]
     }
 
+    pub fn key(&self) -> Key {
+        (self.name().map(str::to_owned), self.report.id.clone())
+    }
+
     fn is_silent_after(&self, age_ms: u64) -> bool {
         let silent_s = self.report.silent_s.unwrap_or(DEFAULT_SILENT_S).min(SILENT_S_MAX);
         age_ms > 1000 * u64::from(silent_s)
@@ -89,9 +143,9 @@ impl Watcher {
 }
 
 impl Server {
-    /// The one rule for a server's state. `present` is the version that the watcher's values have
-    /// now, and `retried` is the last request for another try.
-    pub fn new(watcher: Arc<Watcher>, age_ms: u64, present: &str, retried: u64) -> Server {
+    /// The one rule for a server's state.
+    pub fn new(watcher: Arc<Watcher>, age_ms: u64, values: Arc<Present>) -> Server {
+        let (present, retried) = (values.version.as_str(), values.retried);
         let report = &watcher.report;
         let has_failed = report.error.is_some() || report.held == Some(true);
         let will_retry = report.retried.is_some_and(|known| known != retried);
@@ -110,11 +164,21 @@ impl Server {
         } else {
             ServerState::Current
         };
-        Server { watcher, age_ms, state }
+        Server { watcher, age_ms, state, present: values, held_up_by: None }
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        !self.watcher.is_silent_after(self.age_ms) && self.watcher.report.stopped != Some(true)
+    }
+
+    /// The same values, set again, are another attempt.
+    pub(super) fn is_present_attempt(&self, claim: Option<&String>) -> bool {
+        claim.is_some_and(|it| *it == attempt(&self.present.version, self.present.retried))
+            && self.watcher.report.harm_revision.is_none_or(|it| it >= self.present.written)
     }
 
     /// Whether the present values may have taken the server down.
-    fn has_died(&self) -> bool {
+    pub(super) fn has_died(&self) -> bool {
         self.state == ServerState::Failing && self.watcher.is_silent_after(self.age_ms)
     }
 
@@ -135,6 +199,12 @@ impl Server {
 
     pub fn is_held(&self) -> bool {
         !self.watcher.is_silent_after(self.age_ms) && self.watcher.report.held == Some(true)
+    }
+
+    /// Whether its failures in a row have begun more than this time ago.
+    pub fn has_failed_for(&self, time_ms: u64) -> bool {
+        let failing_s = self.watcher.report.failing_s;
+        failing_s.is_some_and(|it| 1000 * u64::from(it) + self.age_ms > time_ms)
     }
 
     /// A server that is behind counts too, or values that change often would hide its failures.
@@ -193,7 +263,8 @@ mod tests {
         (report["host"], report["template"]) = (json!("web1"), json!("shop"));
         let report = serde_json::from_value(report).unwrap();
         let watcher = Watcher { user: "shop".to_owned(), report, ..Watcher::default() };
-        Server::new(Arc::new(watcher), 1000 * age_s, "v2", 7)
+        let present = Present { version: "v2".to_owned(), revision: 2, written: 2, retried: 7 };
+        Server::new(Arc::new(watcher), 1000 * age_s, Arc::new(present))
     }
 
     #[test]

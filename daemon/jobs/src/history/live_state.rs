@@ -78,7 +78,9 @@ async fn find_servers(run: &Run, about: Option<&str>) -> Vec<Server> {
 pub(super) fn describe_servers(servers: &[Server]) -> Vec<String> {
     let describe = |server: &Server| {
         let Watcher { user, paths, report, .. } = &*server.watcher;
-        let error = server.error().map(|error| format!(": {error}")).unwrap_or_default();
+        let held_up = server.held_up_by.as_ref().map(|host| format!(", held up by {host}"));
+        let error =
+            server.error().map(|error| format!(": {error}")).or(held_up).unwrap_or_default();
         format!(
             "{} renders {} from {} as {user}, and is {}{}.",
             report.host,
@@ -133,7 +135,9 @@ fn servers(rows: &Value) -> Option<String> {
         let count = rows.iter().filter(|row| row["state"] == state.name()).count();
         (count > 0).then(|| format!("{count} {}", state.name()))
     });
-    let counts = Vec::from_iter(counts).join(", ");
+    let held_up = rows.iter().find_map(|row| row["held_up_by"].as_str());
+    let counts =
+        Vec::from_iter(counts.chain(held_up.map(|it| format!("held up by {it}")))).join(", ");
     Some(format!("Servers that read it: {counts}. `tiebeam template servers` lists them."))
 }
 

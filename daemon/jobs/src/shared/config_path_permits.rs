@@ -168,12 +168,8 @@ pub fn denial_hint(job: &str, state: &State, caller: Caller<'_>) -> Option<Strin
     Some(format!("your permit covers only {}{limit}", list_some(&paths, 10)))
 }
 
-/// The caller's permits for one of [`DEFINITION_JOBS`].
-pub(crate) fn definition_permits(
-    job: &str,
-    state: &State,
-    caller: Caller<'_>,
-) -> PermitsCoveringJob {
+/// The caller's permits that have `job` in `may`, whatever their paths.
+pub(crate) fn any_permits(job: &str, state: &State, caller: Caller<'_>) -> PermitsCoveringJob {
     let permits = caller_permits_for_job(job, state, caller).map(|(id, _)| *id).collect();
     PermitsCoveringJob { permits, ..PermitsCoveringJob::default() }
 }

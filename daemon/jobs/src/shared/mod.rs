@@ -23,6 +23,7 @@ pub(crate) mod node_selector;
 pub mod plan_state;
 pub(crate) mod plugin_job_definitions;
 pub(crate) mod plugin_job_execution;
+pub(crate) mod reverts;
 pub mod saved_plan_records;
 pub(crate) mod secret_answers;
 pub(crate) mod secret_marks;

@@ -7,6 +7,7 @@
 
 pub mod due_rollouts;
 pub mod inputs;
+mod server_wait;
 mod step;
 pub(crate) mod template_apply;
 pub(crate) mod template_list;

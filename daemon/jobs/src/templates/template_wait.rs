@@ -2,20 +2,17 @@
 
 use super::template_list::stale_nodes;
 use crate::framework::params::params;
-use crate::framework::servers::ServerState;
 use crate::shared::node_selector::format_nodes;
 use crate::shared::template_changes::{
     changed_templates, input_digests, warn_of_manual_template, with_config,
 };
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use tiebeam_core::job::declaration::{Declaration, ExecutionMode};
 use tiebeam_core::templates::{SECTION, all_templates, find_template, rollout_lock};
 use tiebeam_core::{ConfigPath, State, config, feature_level};
 use tiebeam_proto::Outcome;
-use tiebeam_proto::path::overlap;
 use tiebeam_proto::record::{JobRecord, written_path};
 
 const POLL_MS: u64 = 100;
@@ -32,8 +29,9 @@ pub(crate) static JOB: Job = Job {
         description: "You can wait for each job that you may see. If that job changed nothing, \
             the last rollouts of the templates that it names, or that read its paths, \
             count. Offline nodes and \
-            templates with `auto: false` are not awaited, and get a warning. So do servers that \
-            run `tiebeam render`. Returns \
+            templates with `auto: false` are not awaited, and get a warning. Servers with \
+            `tiebeam render --watch` that read a changed path are awaited, unless they are gone. \
+            Returns \
             `{template: {job, result}}`, where `result` is ok, failed or not_run.",
         execution: ExecutionMode::Long,
         params: Args::PARAMS,
@@ -167,23 +165,6 @@ fn warn_of_rollout(run: &Run, name: &str, job: Option<&str>, is_old: bool) {
     }
 }
 
-/// The warning names no server, because not every caller may list them.
-async fn warn_of_servers(run: &Run, change: &JobRecord) {
-    if change.change.is_empty() || run.state().feature_level < feature_level::SERVER_REPORTS {
-        return;
-    }
-    let survey = run.cluster().survey_servers().await;
-    let present = survey.servers.iter().filter(|it| it.state != ServerState::Gone);
-    let read = BTreeSet::from_iter(present.flat_map(|it| &it.watcher.paths));
-    let mut changed = change.change.iter().map(|it| &it.path);
-    if let Some(path) = changed.find(|path| read.iter().any(|own| overlap(own, path))) {
-        run.warn(format!(
-            "servers with `tiebeam render` read {path}, and are not awaited: `tiebeam template \
-             servers --wait 5m` waits for them"
-        ));
-    }
-}
-
 async fn template_wait(run: Run) -> Result<Value, JobError> {
     let id = Args::read(run.params()).job_id;
     let change = visible_record(&run, id).filter(|record| record.outcome == Some(Outcome::Ok));
@@ -222,7 +203,9 @@ async fn template_wait(run: Run) -> Result<Value, JobError> {
         };
         output.insert(name, json!({"job": job, "result": result}));
     }
-    warn_of_servers(&run, &change).await;
+    if errors.is_empty() {
+        errors.extend(super::server_wait::wait(&run, &change).await?);
+    }
     let output = Value::Object(output);
     if errors.is_empty() {
         return Ok(output);

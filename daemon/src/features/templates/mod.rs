@@ -6,6 +6,7 @@ pub mod preview;
 mod problems;
 pub(crate) mod rollout;
 pub(crate) mod servers;
+pub(crate) mod turns;
 
 use super::{AddProblem, DueJobs, Feature, Task};
 use crate::engine::Engine;
@@ -21,6 +22,8 @@ impl Feature for Templates {
         vec![
             ("drift-scan", Box::pin(drift::run_drift_scan(engine.clone()))),
             ("server-survey", Box::pin(servers::run_surveys(engine.clone()))),
+            ("server-news", Box::pin(turns::run_news(engine.clone()))),
+            ("server-turns", Box::pin(turns::run_turns(engine.clone()))),
         ]
     }
 

@@ -1,5 +1,6 @@
 //! Collects the watchers' reports from all nodes, for `template_servers`, problems and metrics.
 
+use super::turns;
 use crate::engine::Engine;
 use crate::engine::gauges::Gauges;
 use crate::engine::peer_request::{PeerRequest, Refusal, Route};
@@ -13,13 +14,16 @@ use std::time::{Duration, Instant};
 use tiebeam_core::templates::{last_release, last_retry};
 use tiebeam_core::{ConfigPath, State, feature_level};
 use tiebeam_history::timeline::Problem;
-use tiebeam_jobs::framework::servers::{self, Server, ServerState, Survey, Watcher};
+use tiebeam_jobs::framework::servers::{self, Present, Server, ServerState, Survey, Watcher};
+use tiebeam_jobs::framework::turns::{culprits, mark_held_up};
 use tiebeam_proto::rollout::values_version;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// A watcher notices a frozen node within 30 s, and pauses for up to 10 s before it calls another.
 const COMEBACK_S: u64 = 45;
+/// By then, a watcher whose node has died or restarted has called again.
+const RECONNECT_S: u64 = 12;
 /// Any user can report any number of templates.
 const PROBLEMS_MAX: usize = 20;
 
@@ -46,32 +50,42 @@ impl PeerRequest for ReportsRequest {
     }
 }
 
-/// Compares the reports with the present values.
-fn judge(engine: &Engine, reports: &[(Arc<Watcher>, u64)]) -> Vec<Server> {
-    let state: &State = &engine.applied.state();
-    let mut digests = BTreeMap::new();
-    for path in reports.iter().flat_map(|(watcher, _)| &watcher.paths) {
-        digests.entry(path).or_insert_with(|| {
-            let path = ConfigPath::from_unchecked(path);
-            match engine.value_digests.shared(state, &path, Form::Exact) {
-                Some(shared) => shared.digest.clone(),
-                None => Form::Exact.encode(state.config.redacted_value(&path).as_ref()).digest,
-            }
+fn present_values(engine: &Engine, state: &State, paths: &[String]) -> Present {
+    let (mut digests, mut revision, mut written) = (Vec::new(), 0, 0);
+    for path in paths.iter().map(|path| ConfigPath::from_unchecked(path)) {
+        digests.push(match engine.value_digests.shared(state, &path, Form::Exact) {
+            Some(shared) => shared.digest.clone(),
+            None => Form::Exact.encode(state.config.redacted_value(&path).as_ref()).digest,
         });
+        revision = revision.max(state.config.revision_at_or_above(&path));
+        written = written.max(state.config.revision_at(&path).unwrap_or(0));
     }
-    let (released, retried) = (last_release(state), last_retry(state).unwrap_or(0));
-    let mut versions = BTreeMap::new();
+    let retried = last_retry(state, paths.iter().map(String::as_str)).unwrap_or(0);
+    let version = values_version(digests.iter(), last_release(state));
+    Present { version, revision, written, retried }
+}
+
+/// Compares the reports with the present values.
+pub(super) fn judge(
+    engine: &Engine,
+    state: &State,
+    reports: &[(Arc<Watcher>, u64)],
+) -> Vec<Server> {
+    let mut known = BTreeMap::new();
     let all = reports.iter().map(|(watcher, age_ms)| {
-        let version = || values_version(watcher.paths.iter().map(|path| &digests[path]), released);
-        let present = versions.entry(&watcher.paths).or_insert_with(version);
-        Server::new(watcher.clone(), *age_ms, present, retried)
+        let read = || Arc::new(present_values(engine, state, &watcher.paths));
+        let present = known.entry(&watcher.paths).or_insert_with(read);
+        Server::new(watcher.clone(), *age_ms, Arc::clone(present))
     });
-    servers::without_replaced(all.collect())
+    let mut servers = servers::without_replaced(all.collect());
+    mark_held_up(&mut servers);
+    servers
 }
 
 pub(crate) async fn survey(engine: &Arc<Engine>) -> Arc<Survey> {
     let nodes = Vec::from_iter(engine.applied.state().members.keys().copied());
     let asked = nodes.iter().map(|node| engine.request_if_online(*node, ReportsRequest, TIMEOUT));
+    let asked_at = Instant::now();
     let answers = join_all(asked).await;
     let mut survey = Survey::default();
     let mut reports = Vec::new();
@@ -86,10 +100,17 @@ pub(crate) async fn survey(engine: &Arc<Engine>) -> Arc<Survey> {
             }
         };
         survey.unknown_for_s = survey.unknown_for_s.max(COMEBACK_S.saturating_sub(settled_s));
+        // The first master of a cluster has had no watchers that could come back.
+        let has_had_watchers = answer.is_none() || engine.role.borrow().term > 1;
+        survey.may_reconnect |= settled_s < RECONNECT_S && has_had_watchers;
         survey.silent_nodes.extend(answer.is_none().then_some(node));
-        reports.extend(answer.into_iter().flat_map(|answer| answer.reports));
+        let own = answer.map(|answer| answer.reports).unwrap_or_default();
+        turns::hear(node, &own, asked_at);
+        reports.extend(own);
     }
-    survey.servers = judge(engine, &reports);
+    let state = engine.applied.state();
+    survey.servers = judge(engine, &state, &reports);
+    survey.failures = turns::note_failures(engine, &state, &survey.servers);
     LAST.lock().insert(Arc::new(survey)).clone()
 }
 
@@ -116,9 +137,29 @@ fn count_servers(count: usize) -> String {
     format!("{count} server{}", if count == 1 { "" } else { "s" })
 }
 
+fn held_up_problem(servers: &[Server]) -> Option<Problem> {
+    let count = servers.iter().filter(|it| it.held_up_by.is_some()).count();
+    // A server that was killed or is gone has no failure whose age could be told.
+    let is_lasting = |it: &&Server| it.keeps_failing() || it.state != ServerState::Failing;
+    let culprit = &culprits(servers).into_iter().find(is_lasting).filter(|_| count > 0)?.watcher;
+    let text = |template: &str, host: &str| {
+        format!(
+            "a change of {template} is held up on {}, because {host} has failed with it: see \
+             `tiebeam template servers`. Undo or correct the change. If it is right, run `tiebeam \
+             template release --retry`",
+            count_servers(count)
+        )
+    };
+    let named = text(&format!("the template {}", culprit.report.template), &culprit.report.host);
+    Some(Problem::new("servers_held_up", text("a template", "one")).for_administrators(named))
+}
+
 pub(super) fn problems() -> Vec<Problem> {
     let survey = LAST.lock().clone().unwrap_or_default();
     let failing = by_template(&survey).filter_map(|servers| {
+        if let Some(problem) = held_up_problem(servers) {
+            return Some(problem);
+        }
         let count = servers.iter().filter(|it| it.keeps_failing()).count();
         let text = |template: &str| {
             let servers = count_servers(count);

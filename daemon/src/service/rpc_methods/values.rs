@@ -5,6 +5,7 @@ use super::value_watch::{Consistency, Reading, Watch};
 use super::{RpcLoginRequirement, RpcMethodDeclaration, caller_name};
 use crate::auth::AccessDetails;
 use crate::engine::event_subscriptions::POLL_S;
+use crate::engine::turn_calls::TurnCall;
 use crate::engine::value_digests::Form;
 use crate::engine::{Engine, login_validity};
 use crate::pipeline::submit::format_request_source;
@@ -15,9 +16,10 @@ use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_core::ConfigPath;
 use tiebeam_core::templates::{last_release, last_retry};
+use tiebeam_core::{ConfigPath, feature_level};
 use tiebeam_jobs::framework::servers::{Report, Watcher};
+use tiebeam_proto::batch::parse_size;
 use tiebeam_proto::limits::VALUES_PATHS_MAX;
 use tiebeam_proto::rollout::{REPORT_ERROR_BYTES_MAX, REPORT_NAME_BYTES_MAX};
 use tiebeam_proto::time::Time;
@@ -78,19 +80,25 @@ fn path_names(query: &Value) -> Result<Vec<&str>, RpcError> {
 fn parse_report(given: &Value) -> Result<Option<Report>, RpcError> {
     let report = Option::<Report>::deserialize(given).map_err(|_| {
         let form = "give `host` and `template`, and perhaps the strings `id`, `tried`, \
-                    `installing` and `error`, the whole numbers `failing_s`, `silent_s`, `retried` \
-                    and `uptime_ms`, and `held` and `stopped`";
+                    `installing`, `error`, `batch`, `wants`, `broke` and `died`, the whole numbers \
+                    `failing_s`, `silent_s`, `retried`, `uptime_ms`, `good_revision` and \
+                    `harm_revision`, and `held`, `stopped` and `has_turn`";
         invalid("report", form)
     })?;
-    let Some(Report { host, template, id, tried, installing, error, .. }) = &report else {
-        return Ok(None);
-    };
+    let Some(report) = report else { return Ok(None) };
+    let Report { host, template, id, tried, installing, error, batch, wants, .. } = &report;
+    if batch.as_ref().is_some_and(|it| it.len() > 20 || parse_size(it, 1).is_none()) {
+        return Err(invalid("report", "`batch` must be a number or a percentage, as a string"));
+    }
     for (key, text, bytes_max) in [
         ("host", Some(host), REPORT_NAME_BYTES_MAX),
         ("template", Some(template), REPORT_NAME_BYTES_MAX),
         ("id", id.as_ref(), 64),
         ("tried", tried.as_ref(), 64),
         ("installing", installing.as_ref(), 64),
+        ("wants", wants.as_ref(), 64),
+        ("broke", report.broke.as_ref(), 85),
+        ("died", report.died.as_ref(), 85),
         ("error", error.as_ref(), REPORT_ERROR_BYTES_MAX),
     ] {
         if text
@@ -102,7 +110,7 @@ fn parse_report(given: &Value) -> Result<Option<Report>, RpcError> {
             ));
         }
     }
-    Ok(report)
+    Ok(Some(report))
 }
 
 fn deny(watch: &Watch<'_>, path: &ConfigPath, error: RpcError) -> RpcError {
@@ -121,6 +129,9 @@ struct Answer<'a> {
     paths: BTreeMap<&'a str, Entry<'a>>,
     cluster: &'a str,
     incarnation: u32,
+    /// Only for a report with `batch`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    must_wait: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     released: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -152,12 +163,32 @@ fn answer<'a>(watch: &Watch<'_>, names: &[&'a str], reading: &'a Reading) -> Ans
         paths: names.iter().copied().zip(entries).collect(),
         cluster: state.cluster.id.as_str(),
         incarnation: state.cluster.incarnation,
+        must_wait: false,
         released: last_release(state),
         restored: state.recovery.time,
-        retried: last_retry(state),
+        retried: last_retry(state, watch.paths.iter().map(|(path, _)| path.as_str())),
         revision: state.revision,
         stale: reading.is_stale,
     }
+}
+
+/// Also returns whether the caller has got its turn.
+async fn wait_for_change_or_turn(
+    watch: &Watch<'_>,
+    wait: Duration,
+    turn: Option<TurnCall<'_>>,
+) -> (Result<Option<Reading>, RpcError>, bool) {
+    let cursors = &mut vec![(0, 0); watch.paths.len()];
+    let mut until = Instant::now() + wait;
+    let has_turn = turn.is_some();
+    if let Some(mut turn) = turn {
+        tokio::select! {
+            biased;
+            () = turn.granted() => until = Instant::now(),
+            reading = Box::pin(watch.wait(until, cursors)) => return (reading, false),
+        }
+    }
+    (watch.wait(until, cursors).await, has_turn)
 }
 
 async fn values(
@@ -177,12 +208,18 @@ async fn values(
     let wait = Duration::from_secs_f64(arguments.seconds_or_default(1, 30, POLL_S)?);
     let is_stale = query["stale"] == true && engine.settings.load().allows_stale_reads();
     let consistency = if is_stale { Consistency::Stale } else { Consistency::Linearizable };
-    let watcher = Mutex::new(parse_report(&query["report"])?.map(|report| Watcher {
+    let watcher = parse_report(&query["report"])?.map(|report| Watcher {
         user: caller_name(&call).to_owned(),
         paths: paths.iter().map(|(path, _)| path.as_str().to_owned()).collect(),
         report,
-        cut_after_ms: None,
-    }));
+        ..Watcher::default()
+    });
+    let takes_turns = watcher.as_ref().is_some_and(|it| it.report.batch.is_some())
+        && engine.applied.state().feature_level >= feature_level::SERVER_TURNS;
+    let wanted = watcher.as_ref().filter(|_| takes_turns);
+    let turn =
+        wanted.and_then(|it| Some(engine.turn_calls.open(it.key(), it.report.wants.clone()?)));
+    let watcher = Mutex::new(watcher);
     let open_call = Mutex::new(None);
     let on_allowed = &|| {
         if let Some(watcher) = watcher.lock().take() {
@@ -198,7 +235,7 @@ async fn values(
         consistency,
         deny,
     };
-    let reading = watch.wait(Instant::now() + wait, &mut vec![(0, 0); names.len()]).await;
+    let (reading, has_turn) = wait_for_change_or_turn(&watch, wait, turn).await;
     if let Some(open_call) = open_call.lock().take() {
         open_call.end();
     }
@@ -210,7 +247,8 @@ async fn values(
     }
     let stopping = || RpcError::new(ErrorCode::NoMaster, "this node stops").hint("call another");
     let reading = reading.ok_or_else(stopping)?;
-    let json = serde_json::to_string(&answer(&watch, &names, &reading));
+    let must_wait = takes_turns && !has_turn;
+    let json = serde_json::to_string(&Answer { must_wait, ..answer(&watch, &names, &reading) });
     json.map(RpcResult::Encoded)
         .map_err(|error| RpcError::new(ErrorCode::Internal, error.to_string()))
 }

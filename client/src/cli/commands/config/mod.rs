@@ -78,7 +78,7 @@ pub(super) struct ConfigWriteCliArgs {
     /// Revert the change unless `tiebeam confirm` comes in this time: 90s, 5m
     #[arg(long, value_name = "TIME", value_parser = time_parsing::parse_seconds)]
     pub(super) confirm_within: Option<Duration>,
-    /// Wait for the rollouts of the templates that the change concerns, and fail with them
+    /// Wait for the templates and servers that the change concerns, and fail with them
     #[arg(long)]
     pub(super) wait: bool,
     /// Only show the diff, and save it as a plan

@@ -25,8 +25,9 @@ use values::{Reading, Secrets, Snapshot};
 ///
 /// FILE is a template as for `tiebeam template set`. The cluster supplies only the values. After a
 /// failed `check`, `reload` or `verify`, the old files come back. Equal files run no command.
+/// Watchers of a template with `verify` or `batch` take a change in turn.
 ///
-///   TIEBEAM_TOKEN_FILE=token tiebeam render web.yaml --watch --settle 2s --splay 30s
+///   TIEBEAM_TOKEN_FILE=token tiebeam render web.yaml --watch --settle 2s
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "render", verbatim_doc_comment)]
 pub struct RenderCommand {
@@ -42,7 +43,7 @@ pub struct RenderCommand {
     /// Wait until the values have stayed the same for this time, but at most five times as long
     #[arg(long, value_name = "TIME", value_parser = parse_seconds, requires = "watch")]
     settle: Option<Duration>,
-    /// After a change, wait for a random time up to this, so that servers reload one by one
+    /// After a change, wait for a random time up to this
     #[arg(long, value_name = "TIME", value_parser = parse_seconds, requires = "watch")]
     splay: Option<Duration>,
     /// Overwrite files that somebody else has written, and keep copies; end a hold after a restore

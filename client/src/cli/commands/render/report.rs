@@ -1,13 +1,26 @@
 //! What a watcher tells the cluster with each of its calls.
 
 use super::template::Template;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
-use tiebeam_proto::rollout::{REPORT_ERROR_BYTES_MAX, REPORT_NAME_BYTES_MAX};
+use tiebeam_proto::rollout::{REPORT_ERROR_BYTES_MAX, REPORT_NAME_BYTES_MAX, attempt};
 use tokio::time::Instant;
 
 /// A watcher also calls during its splay and its commands. This covers two calls and a reconnect.
 const SILENT_S: u64 = 90;
+
+/// A `rollout::attempt`, and the cluster's revision in it.
+type Attempt = (String, Option<u64>);
+
+/// What an attempt has done to a server that was well. It outlasts a restart of the watcher, or
+/// each restart would let the values reach one more server.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Harm {
+    Broke(Attempt),
+    Died(Attempt),
+}
 
 #[derive(Default)]
 pub(super) struct Report {
@@ -24,6 +37,14 @@ pub(super) struct Report {
     installed_file: PathBuf,
     /// The last request for another try that the watcher has acted on.
     pub retried: Option<u64>,
+    batch: Option<String>,
+    /// The version of the values for which the watcher waits for a turn.
+    pub wants: Option<String>,
+    pub has_turn: bool,
+    /// The cluster's revision when the files last had the present values.
+    pub good_revision: Option<u64>,
+    harm: Option<Harm>,
+    harm_file: PathBuf,
     pub is_held: bool,
     pub is_stopped: bool,
     /// The last step's error, and the first of the failures in a row.
@@ -58,6 +79,10 @@ impl Report {
         self.installed_file = state.join("installed").join(&template.record_name);
         self.installed =
             self.installed.take().or_else(|| std::fs::read_to_string(&self.installed_file).ok());
+        self.harm_file = state.join("harm").join(&template.record_name);
+        let stored = || serde_json::from_slice(&std::fs::read(&self.harm_file).ok()?).ok();
+        self.harm = self.harm.take().or_else(stored);
+        self.batch.clone_from(&template.batch);
         self.host = cut(template.node["name"].as_str().unwrap_or_default(), REPORT_NAME_BYTES_MAX);
         self.template = cut(&template.name, REPORT_NAME_BYTES_MAX);
     }
@@ -69,6 +94,51 @@ impl Report {
         {
             keep(&self.installed_file, version);
             self.installed = Some(version.clone());
+        }
+    }
+
+    fn store_harm(&self, harm: Option<&Harm>) {
+        match harm {
+            Some(harm) => keep(&self.harm_file, &json!(harm).to_string()),
+            None => drop(std::fs::remove_file(&self.harm_file)),
+        }
+    }
+
+    fn attempt(&self, revision: Option<u64>) -> Option<Attempt> {
+        Some((attempt(self.installing.as_ref()?, self.retried.unwrap_or(0)), revision))
+    }
+
+    /// Whether a failure now would be the fault of new values, and not of this server.
+    pub fn is_well(&self) -> bool {
+        self.failure.is_none() && self.good_revision.is_some()
+    }
+
+    /// If the watcher is killed before `end_turn`, its next start reports that.
+    pub fn begin_turn(&mut self, revision: Option<u64>) {
+        self.has_turn = true;
+        if self.is_well() {
+            self.store_harm(self.attempt(revision).map(Harm::Died).as_ref());
+        }
+    }
+
+    pub fn end_turn(&mut self) {
+        self.wants = None;
+        if std::mem::take(&mut self.has_turn) {
+            self.store_harm(self.harm.as_ref());
+        }
+    }
+
+    /// Notes that a command has failed with the values of `installing`.
+    pub fn set_broken(&mut self, revision: Option<u64>) {
+        self.harm = self.attempt(revision).map(Harm::Broke);
+        self.store_harm(self.harm.as_ref());
+    }
+
+    /// Notes that the files have the values of `revision`, and work.
+    pub fn set_well(&mut self, revision: Option<u64>) {
+        self.good_revision = revision;
+        if self.harm.take().is_some() {
+            self.store_harm(None);
         }
     }
 
@@ -92,6 +162,24 @@ impl Report {
             (Some(new), Some(old)) if new != old => json["installing"] = json!(new),
             // A new server may be stopped at any time, so its silence says nothing of the values.
             (Some(_), _) => {}
+        }
+        let (broke, died) = match &self.harm {
+            Some(Harm::Broke(attempt)) => (Some(attempt), None),
+            Some(Harm::Died(attempt)) => (None, Some(attempt)),
+            None => (None, None),
+        };
+        for (key, value) in [
+            ("batch", json!(self.batch)),
+            ("wants", json!(self.wants)),
+            ("has_turn", json!(self.has_turn.then_some(true))),
+            ("broke", json!(broke.map(|it| &it.0))),
+            ("died", json!(died.map(|it| &it.0))),
+            ("harm_revision", json!(broke.or(died).and_then(|it| it.1))),
+            ("good_revision", json!(self.good_revision)),
+        ] {
+            if !value.is_null() {
+                json[key] = value;
+            }
         }
         if self.is_stopped {
             json["stopped"] = true.into();

@@ -8,15 +8,16 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
+use tiebeam_proto::batch::size_text;
 use tiebeam_proto::canonical;
 use tiebeam_proto::path::escape;
 use tiebeam_proto::rollout::{COMMAND_TIMEOUT_S_MAX, TemplateRolloutStep};
 use tiebeam_render::{Dialect, FileSpec, RenderInput, install_record, server, standalone};
 
-const KEYS: [&str; 9] =
-    ["name", "reads", "files", "check", "reload", "verify", "user", "strict", "timeout_s"];
+const KEYS: [&str; 10] =
+    ["name", "reads", "files", "check", "reload", "verify", "user", "strict", "timeout_s", "batch"];
 /// These steer a rollout to nodes. They are accepted, so that one file serves both.
-const IGNORED_KEYS: [&str; 3] = ["nodes", "batch", "auto"];
+const IGNORED_KEYS: [&str; 2] = ["nodes", "auto"];
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a map with `text` or `source`")]
@@ -46,6 +47,8 @@ pub(super) struct Template {
     commands: [Vec<String>; 3],
     user: Option<String>,
     pub timeout_s: Option<u64>,
+    /// `None` if the servers take no turns.
+    pub batch: Option<String>,
     dialect: Dialect,
     pub record_name: String,
     digest: String,
@@ -135,6 +138,15 @@ fn parse_timeout(fields: &Value) -> Result<Option<u64>, String> {
     }
 }
 
+fn parse_batch(fields: &Value) -> Result<Option<String>, String> {
+    let has_verify = fields["verify"].as_array().is_some_and(|argv| !argv.is_empty());
+    let batch = match &fields["batch"] {
+        Value::Null => has_verify.then(|| "25%".to_owned()),
+        given => Some(size_text(given).ok_or("`batch` must be a number from 1 on, or 1% to 100%")?),
+    };
+    Ok(batch.filter(|batch| batch != "100%"))
+}
+
 fn parse(fields: &Value, file: &Path, node: Value) -> Result<Template, String> {
     let mut keys = fields.as_object().into_iter().flat_map(|map| map.keys()).map(String::as_str);
     if let Some(key) = keys.find(|key| !KEYS.contains(key) && !IGNORED_KEYS.contains(key)) {
@@ -178,6 +190,7 @@ fn parse(fields: &Value, file: &Path, node: Value) -> Result<Template, String> {
         reads: parse_reads(fields, &host)?,
         name: fields["name"].as_str().unwrap_or(&stem).to_owned(),
         timeout_s: parse_timeout(fields)?,
+        batch: parse_batch(fields)?,
         digest: canonical::hex(&canonical::digest(fields)),
         node,
         warnings,

@@ -106,6 +106,21 @@ impl Snapshot {
         self.known.as_ref()?.retried
     }
 
+    pub fn must_wait(&self) -> bool {
+        self.known.as_ref().is_some_and(|it| it.must_wait)
+    }
+
+    pub fn forget_turn(&mut self) {
+        self.known.iter_mut().for_each(|it| it.must_wait = true);
+    }
+
+    /// Waits for a turn, for other values, or for the end of one call.
+    pub async fn ask_for_turn(&mut self, client: &Client) -> Result<(), Error> {
+        let Some(known) = &self.known else { return Ok(()) };
+        let answer = client.poll_values(known, POLL, self.report.to_json()).await;
+        self.store(answer)
+    }
+
     pub fn version(&self) -> Option<String> {
         self.known.as_ref().map(|it| values_version(it.digests().into_values(), it.released))
     }
@@ -123,10 +138,9 @@ impl Snapshot {
     }
 
     /// Sends the report at once, and leaves the values as they are.
-    pub async fn report_only(&self, client: &Client) {
-        if let Some(known) = &self.known {
-            let _ = client.poll_values(known, Duration::ZERO, self.report.to_json()).await;
-        }
+    pub async fn report_only(&self, client: &Client) -> Result<(), Error> {
+        let Some(known) = &self.known else { return Ok(()) };
+        client.poll_values(known, Duration::ZERO, self.report.to_json()).await.map(drop)
     }
 
     /// Waits until a value differs, or the cluster has been restored, has released its servers or

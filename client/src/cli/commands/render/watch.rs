@@ -50,6 +50,8 @@ struct Watcher<'a> {
     client: Option<Client>,
     /// The time of the first step with the present values.
     began: Instant,
+    /// Whether a step was given up in its wait for a turn. An undo then brings no other news.
+    is_step_due: bool,
     /// Whether a reload of the unit has asked for another try.
     tries_again: bool,
     /// `--force` ends a hold only at the start, so that it does not disable holds for good.
@@ -178,13 +180,76 @@ impl Watcher<'_> {
         reading: &Reading,
         is_reread: bool,
     ) -> Result<Report, CliError> {
+        let lacks_turn = self.lacks_turn();
         let mut request = step::request(self.options, &self.template)?;
         step::set_values(&mut request, &self.template, reading);
         request.server.mode = Mode::Watch;
         request.server.is_reread = is_reread;
         request.server.ends_hold = self.ends_hold;
         request.server.tries_again = self.tries_again;
+        request.server.lacks_turn = lacks_turn && !reading.is_cached;
         reporting(&mut self.snapshot, client, step::run(request)).await
+    }
+
+    /// `--force` passes only at the start, as it does for a hold.
+    fn lacks_turn(&self) -> bool {
+        self.snapshot.must_wait() && !self.snapshot.report.has_turn && !self.ends_hold
+    }
+
+    /// Returns false if the values or the template have changed meanwhile.
+    async fn wait_for_turn(
+        &mut self,
+        client: &Client,
+        version: Option<String>,
+    ) -> Result<bool, Error> {
+        systemd::set_status("waiting for its turn: see `tiebeam template servers`");
+        self.snapshot.report.wants.clone_from(&version);
+        while self.snapshot.version() == version {
+            tokio::select! {
+                asked = self.snapshot.ask_for_turn(client) => asked?,
+                _ = self.hangups.recv() => {
+                    self.reload();
+                    break;
+                }
+            }
+            if !self.snapshot.must_wait() && self.snapshot.version() == version {
+                let retried = self.snapshot.retried();
+                let revision = self.snapshot.origin().map(|it| it.revision);
+                let report = &mut self.snapshot.report;
+                (report.wants, report.installing, report.retried) = (None, version, retried);
+                report.begin_turn(revision);
+                // A turn of which no node knows would be given again by the next master.
+                return self.snapshot.report_only(client).await.map(|()| true);
+            }
+        }
+        // A turn that came with other values was not given for those.
+        self.snapshot.forget_turn();
+        systemd::set_status(&self.status);
+        Ok(false)
+    }
+
+    /// Runs the step, in a turn if it needs one. Returns `None` if it has become outdated before.
+    async fn step_in_turn(
+        &mut self,
+        client: &Client,
+        reading: &mut Reading,
+        is_reread: bool,
+    ) -> Result<Option<Result<Report, CliError>>, Error> {
+        let version = self.snapshot.version();
+        let mut ended = Some(self.step(client, reading, is_reread).await);
+        if matches!(ended, Some(Ok(Report { refusal: Some(Refusal::NoTurn), .. }))) {
+            let has_turn = self.wait_for_turn(client, version).await;
+            ended = None;
+            if matches!(has_turn, Ok(true)) {
+                reading.origin = self.snapshot.origin();
+                ended = Some(self.step(client, reading, is_reread).await);
+            } else {
+                self.snapshot.report.installing = None;
+            }
+            self.snapshot.report.end_turn();
+            has_turn?;
+        }
+        Ok(ended)
     }
 
     /// Whether files that were written before a service's start have failed `verify` so early that
@@ -202,15 +267,27 @@ impl Watcher<'_> {
     }
 
     /// Logs a step's outcome, puts it into the report, and plans the next try.
-    fn conclude(&mut self, ended: Result<Report, CliError>, masked: &Masked, is_new: bool) {
+    fn conclude(&mut self, ended: Result<Report, CliError>, reading: &Reading, is_new: bool) {
+        // After an edit of the template, a failure is not that of the values.
+        let was_well = self.snapshot.report.is_well() && self.tried.is_some();
         let (refusal, cause) =
             ended.as_ref().map_or((None, None), |it| (it.refusal, it.cause.clone()));
         let ended = ended.and_then(|report| {
-            step::conclude(self.options, self.session, (&self.template, masked), report.result)
+            step::conclude(
+                self.options,
+                self.session,
+                (&self.template, &reading.masked),
+                report.result,
+            )
         });
         let has_run_command = cause.is_some();
         let cause =
             cause.as_deref().unwrap_or("the files cannot be rendered or written; see its log");
+        if ended.is_ok() {
+            self.snapshot.report.set_well(reading.origin.map(|it| it.revision));
+        } else if has_run_command && refusal.is_none() && was_well {
+            self.snapshot.report.set_broken(reading.origin.map(|it| it.revision));
+        }
         self.snapshot.report.set_error(ended.is_err().then_some(cause));
         self.snapshot.report.installing = None;
         self.snapshot.report.is_held = refusal == Some(Refusal::Held);
@@ -235,17 +312,23 @@ impl Watcher<'_> {
     /// The error is one of the cluster. A failed step is logged and retried.
     async fn install(&mut self, client: &Client, is_new: bool) -> Result<(), CliError> {
         for is_reread in [false, true] {
-            let reading = self.reveal(client).await?;
+            let mut reading = self.reveal(client).await?;
             // The snapshot moves on during the step.
             let version = self.snapshot.version();
             self.snapshot.report.retried = self.snapshot.retried();
             if is_new {
                 // The values may take this server down, and the cluster must know that it had them.
                 self.began = Instant::now();
-                self.snapshot.report.installing.clone_from(&version);
-                self.send_report(client).await;
+                if !self.lacks_turn() {
+                    self.snapshot.report.installing.clone_from(&version);
+                    self.send_report(client).await;
+                }
             }
-            let mut ended = self.step(client, &reading, is_reread).await;
+            self.is_step_due = true;
+            let Some(mut ended) = self.step_in_turn(client, &mut reading, is_reread).await? else {
+                break;
+            };
+            self.is_step_due = false;
             if ended.as_ref().is_ok_and(|report| report.refusal == Some(Refusal::Outdated)) {
                 let Err(error) = self.read_template() else {
                     self.snapshot.refresh(client).await?;
@@ -253,11 +336,11 @@ impl Watcher<'_> {
                 };
                 ended = Err(error);
             }
+            self.snapshot.report.installing.clone_from(&version);
             if self.is_service_starting(&ended) {
-                self.snapshot.report.installing.clone_from(&version);
                 self.wait_for_service();
             } else {
-                self.conclude(ended, &reading.masked, is_new);
+                self.conclude(ended, &reading, is_new);
             }
             if is_new && self.retry.is_some() {
                 let restore = step::restore_missing_files(self.options, &self.template, &reading);
@@ -307,12 +390,17 @@ impl Watcher<'_> {
 
     fn has_news(&self) -> bool {
         self.has_change()
+            || self.is_step_due
             || self.tried.as_ref().is_none_or(|it| self.snapshot.is_restored_since(it.1))
     }
 
     async fn round(&mut self, client: &Client) -> Result<(), CliError> {
         let was_interrupted = self.outage.is_some();
         if self.tried.is_none() || was_interrupted {
+            self.snapshot.refresh(client).await?;
+        }
+        // The first read has no report, so it does not say whether this server must wait.
+        if self.tried.is_none() && self.template.batch.is_some() {
             self.snapshot.refresh(client).await?;
         }
         let had_change = self.has_change();
@@ -410,6 +498,7 @@ pub(super) async fn until_stopped(
         hangups: signals::hangups()?,
         client: None,
         began: Instant::now(),
+        is_step_due: false,
         tries_again: false,
         ends_hold: options.force,
     };
@@ -424,6 +513,7 @@ pub(super) async fn until_stopped(
     };
     // Without this report, the cluster would blame the values for the silence.
     watcher.snapshot.report.is_stopped = true;
+    watcher.snapshot.report.end_turn();
     if let Some(client) = watcher.client.take() {
         watcher.send_report(&client).await;
     }

@@ -78,7 +78,9 @@ impl Site {
             "problem" | "solved" => self.report_problem(word, name, details),
             "server" => {
                 let watcher = Arc::new(serde_json::from_str(rest).unwrap());
-                self.observed.servers.push(Server::new(watcher, 0, "present", 0));
+                let version = "present".to_owned();
+                let present = crate::framework::servers::Present { version, ..Default::default() };
+                self.observed.servers.push(Server::new(watcher, 0, present.into()));
             }
             "probe" => {
                 let report = serde_json::from_str(details).unwrap();
