@@ -350,8 +350,20 @@ pub struct JobRecord {
     pub scheduling: Scheduling,
     /// When each stage was reached.
     pub stages: Stages,
+    /// The group whose members see the job too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<Team>,
     /// The user who started the job.
     pub user: Arc<str>,
+}
+
+/// The group through which a job's user had the right to it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Team {
+    /// `NAME@REVISION`. The revision that has created the group tells it from a later namesake.
+    pub id: String,
+    /// Whether its members may also cancel and confirm the job.
+    pub manages: bool,
 }
 
 /// An audit record about access, such as a login or a denied call.
@@ -557,6 +569,7 @@ mod tests {
         let change = json!({"op": "replace", "path": "a", "old": 1, "value": 2});
         let nodes = json!({"applied": [11], "pending": [12], "reasons": {"12": "offline"}});
         JobRecord {
+            team: None,
             format: FORMAT,
             job: "11.1".into(),
             name: "x".into(),

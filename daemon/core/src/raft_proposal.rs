@@ -69,6 +69,9 @@ pub struct RequiredJobRights {
     /// job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bucket: Option<String>,
+    /// From feature level 24 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<tiebeam_proto::record::Team>,
 }
 
 /// An idempotency key and the digest of the call that used it.

@@ -297,6 +297,7 @@ pub fn declared_rights(declaration: &Declaration, params: &Params) -> RequiredJo
         self_user: self_user.map(str::to_owned),
         everyone: declaration.everyone,
         scope: None,
+        team: None,
     }
 }
 
@@ -309,11 +310,20 @@ pub fn rights_with_permit_scope(
     params: &Params,
 ) -> RequiredJobRights {
     let scope = declaration.scope.filter(|_| state.feature_level >= feature_level::ACTS);
-    let scope = scope.map(|scope| Box::new(scope(state, caller, params)));
+    let scope = match declaration.plugin {
+        Some(_) => Some(crate::shared::plugin_permits::covering_permits(
+            declaration.name,
+            state,
+            caller,
+            params,
+        )),
+        None => scope.map(|scope| scope(state, caller, params)),
+    };
     // `scope` lists what the job touches, and the caller's permits (grants for specific devices or
     // config paths) that cover it. Omit it from a configuration job if there is no such permit.
     // That is the common case, and the omission keeps the job's raft log entry small.
     let is_for_paths = ["configuration", "cluster", "templates"].contains(&declaration.group);
-    let scope = scope.filter(|it| !it.permits.is_empty() || !is_for_paths);
+    let is_optional = is_for_paths || declaration.plugin.is_some();
+    let scope = scope.filter(|it| !it.permits.is_empty() || !is_optional).map(Box::new);
     RequiredJobRights { scope, ..declared_rights(declaration, params) }
 }

@@ -4,7 +4,7 @@
 use super::Engine;
 use serde_json::json;
 use tiebeam_core::access::permits::Permit;
-use tiebeam_core::job::declaration::{Caller, Params};
+use tiebeam_core::job::declaration::{Caller, Declaration, Params};
 use tiebeam_core::replicated_state::MatchedAccessRule;
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::path::covers;
@@ -61,14 +61,19 @@ fn authorize<'a>(
         Ok(MatchedAccessRule::Permit(id)) => Ok(state.permits.issued.get(&id)),
         Ok(_) => Ok(None),
         Err(why) => {
-            Err(denial(state, caller, job.declaration.name, &why.to_string()).field("path"))
+            Err(denial(state, caller, (&job.declaration, &params), &why.to_string()).field("path"))
         }
     }
 }
 
 /// The error names the job, because one command may run several.
-pub fn denial(state: &State, caller: Caller<'_>, job: &str, why: &str) -> RpcError {
-    let hint = tiebeam_jobs::denial_hint(job, state, caller);
-    RpcError::new(ErrorCode::Forbidden, format!("{why} (job {job})"))
+pub fn denial(
+    state: &State,
+    caller: Caller<'_>,
+    (job, params): (&Declaration, &Params),
+    why: &str,
+) -> RpcError {
+    let hint = tiebeam_jobs::denial_hint(state, caller, job, params);
+    RpcError::new(ErrorCode::Forbidden, format!("{why} (job {})", job.name))
         .hint(hint.as_deref().unwrap_or("right_check shows who is allowed"))
 }

@@ -69,6 +69,7 @@ impl<'a> HistoryScanner<'a> {
         mut visit: impl FnMut(u64, HistoryRecordIndexFields) -> Result<ControlFlow<T>, JobError>,
     ) -> Result<ControlFlow<T>, JobError> {
         filter.first_own_job = owner.map_or(0, |owner| owner.first_job);
+        filter.teams = owner.map(|owner| owner.teams.clone()).unwrap_or_default();
         let user = owner.map(|owner| owner.user.as_str());
         let mut next = Some(last);
         while let Some(last) = next {
@@ -127,9 +128,7 @@ impl<'a> HistoryScanner<'a> {
         let records = super::record_lookup::unarchived_revision_records(&self.state);
         let newest = self.state.chain.index + records.len() as u64;
         let numbered = (0..=newest).rev().zip(records);
-        let is_visible = |record: &JobRecord| {
-            owner.is_none_or(|owner| owner.owns_job(&record.user, &record.job))
-        };
+        let is_visible = |record: &JobRecord| owner.is_none_or(|owner| owner.can_see(record));
         numbered.filter(|(_, record)| is_visible(record)).collect()
     }
 
@@ -165,7 +164,10 @@ impl<'a> HistoryScanner<'a> {
             }
             let facts = HistoryRecordIndexFields::from_json(&record.canonical);
             let job = summary.job.as_deref().unwrap_or_default();
-            if facts.ended > until.0 && owner.is_none_or(|owner| owner.owns_job(&facts.user, job)) {
+            let is_visible = |viewer: &Visibility| {
+                viewer.owns_job(&facts.user, job) || viewer.teams.contains(&facts.team)
+            };
+            if facts.ended > until.0 && owner.is_none_or(is_visible) {
                 late.push((record.link.index, facts));
             }
         }
@@ -260,6 +262,7 @@ impl JobHistoryReader for HistoryScanner<'_> {
         for span in clock_spans::split(steps, self.state.chain.index, self.off_us) {
             let mut filter = span.history_filter(&ends);
             filter.first_own_job = owner.map_or(0, |owner| owner.first_job);
+            filter.teams = owner.map(|owner| owner.teams.clone()).unwrap_or_default();
             let mut next = Some(span.last);
             while let Some(last) = next {
                 let page =

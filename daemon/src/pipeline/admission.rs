@@ -153,18 +153,25 @@ fn authorize(
             let scope = needs.scope.get_or_insert_default();
             (scope.permits, scope.paid) = (permits.clone(), *paid);
         }
+        needs.team = match origin {
+            Origin::Child(parent, _) => parent.team.clone(),
+            _ => tiebeam_jobs::team_of(state, who, job, &needs),
+        };
         needs
     };
     let digest = |call: &Value| {
         engine.keys.cluster.keyed_digest(&zeroize::Zeroizing::new(canonical::to_vec(call)))
     };
     let path = audited_path(job, &kwargs.params).map(str::to_owned);
+    // Only a holder's refusal needs them again, and they can be large.
+    let is_holder = state.valid_user_permits(&user, who.now).next().is_some();
+    let params = if is_holder { kwargs.params.clone() } else { Params::new() };
     admit_job_call(state, job, caller, kwargs, needs, digest, NoFaults).map_err(|error| match error
     {
         JobCallAdmissionError::Malformed(error) => error,
         JobCallAdmissionError::Denied(why) => {
             origin.audit_denial(engine, &user, job.name, path.as_deref());
-            denial(state, who, job.name, &why)
+            denial(state, who, (job, &params), &why)
         }
     })
 }

@@ -17,7 +17,7 @@ pub(super) fn resolve(
     let find = |id: &str| {
         let (record, _) = engine.job_record(id).ok()??;
         let sight = engine.job_visibility_for_user(&call.user);
-        sight.can_see_job(&record.user, &record.job).then_some(record)
+        sight.can_see(&record).then_some(record)
     };
     let caller = calling_user_and_time(engine, &call.user);
     let warnings = failed_selector::resolve(&engine.applied.state(), caller, (job, params), find)?;

@@ -37,9 +37,7 @@ fn hide_job_unless_visible(
     found: Result<ScannedHistoryRecord, HistoryUnreadableError>,
 ) -> Result<(Arc<JobRecord>, bool), RpcError> {
     match found {
-        Ok(Some((record, ended))) if viewer.can_see_job(&record.user, &record.job) => {
-            Ok((record, ended))
-        }
+        Ok(Some((record, ended))) if viewer.can_see(&record) => Ok((record, ended)),
         Err(unreadable) if viewer.sees_all => {
             Err(RpcError::new(ErrorCode::Internal, unreadable.to_string()))
         }

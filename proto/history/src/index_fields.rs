@@ -74,6 +74,8 @@ pub struct HistoryRecordIndexFields {
     pub name: String,
     /// The job's user, or the subject of an audit record; empty if there is none.
     pub user: String,
+    /// The id of the team that shares the job, or nothing.
+    pub team: String,
     /// The master that scheduled the job and the nodes that ran its commands, sorted.
     pub nodes: Vec<u32>,
     /// A job's submission time, or the timestamp of a record that is not a job, in microseconds
@@ -102,6 +104,7 @@ struct ParsedHistoryRecordFields {
     tree: Option<IndexedConfigTreeFields>,
     name: Option<String>,
     user: Option<String>,
+    team: Option<tiebeam_proto::record::Team>,
     reason: Option<String>,
     note: Option<String>,
     object: Option<String>,
@@ -182,6 +185,7 @@ impl HistoryRecordIndexFields {
             committed: committed.is_some(),
             name: parsed.name.or(parsed.audit).unwrap_or_default(),
             user: parsed.user.unwrap_or_default(),
+            team: parsed.team.map(|team| team.id).unwrap_or_default(),
             nodes,
             begun: begun.0,
             ended: ended.0,
@@ -214,6 +218,7 @@ impl HistoryRecordIndexFields {
             committed: stages.committed.is_some(),
             name: record.name.to_string(),
             user: record.user.to_string(),
+            team: record.team.as_ref().map(|team| team.id.clone()).unwrap_or_default(),
             nodes,
             begun: begun.0,
             ended: ended.0,

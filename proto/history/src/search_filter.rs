@@ -90,6 +90,8 @@ pub struct HistoryFilter {
     /// If the caller may see only their own jobs, the lowest job sequence number that belongs to
     /// the caller's account. Earlier jobs with the same user name belong to a deleted account.
     pub first_own_job: u64,
+    /// The ids of the viewer's teams, whose jobs count as their own.
+    pub teams: Vec<String>,
 }
 
 impl HistoryFilter {
@@ -97,7 +99,7 @@ impl HistoryFilter {
         let own = |user: &str| {
             facts.user == user && facts.job_id().is_some_and(|id| id.sequence >= self.first_own_job)
         };
-        visible_to.is_none_or(own)
+        (visible_to.is_none_or(own) || self.teams.contains(&facts.team))
             && self.subjects.includes(facts)
             && self.name.as_ref().is_none_or(|name| *name == facts.name && facts.job_id().is_some())
             && self.job.as_deref().is_none_or(|job| is_about_job(facts, job))

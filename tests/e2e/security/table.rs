@@ -1,9 +1,8 @@
 //! Access matrix: every method × principal × protocol form, and every job × user, both on the
 //! master and forwarded by a follower.
 //!
-//! The expected access is listed explicitly for each method and job, and a missing row fails the
-//! test. It is not derived from the daemon's declarations, so that an accidentally widened
-//! permission is caught.
+//! Each method and job has a row, and a missing one fails the test. The rows are not derived from
+//! the daemon's declarations, so that an accidentally widened permission is caught.
 
 mod api_tokens;
 mod costly;

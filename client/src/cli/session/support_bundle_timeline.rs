@@ -321,7 +321,7 @@ impl TimelineSource for SupportBundleTimelineSource<'_> {
         self.bundle.report.header.joined.get(&node).copied()
     }
 
-    fn is_callers_job(&self, _user: &str, _job: &str) -> bool {
+    fn may_see_job(&self, _user: &str, _job: &str) -> bool {
         false
     }
 

@@ -12,6 +12,7 @@ use super::permit_index::IssuedPermits;
 use crate::device_action_state::PermitsCoveringJob;
 use crate::replicated_state::State;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use tiebeam_proto::time::Time;
 
 /// The groups whose members issue permits and may run device actions without a permit.
@@ -30,6 +31,13 @@ pub struct Permit {
     /// devices, never both.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub paths: Vec<String>,
+    /// The values that the parameters of a plug-in's job must have. From feature level 24 on.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub r#where: BTreeMap<String, Vec<String>>,
+    /// Whether the group's members may cancel and confirm each other's jobs, and pause their
+    /// schedules. A permit from below feature level 24 gives only sight.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub manages: bool,
     /// Whether the holder may read the secrets at those paths.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reveal: bool,
@@ -119,6 +127,16 @@ impl State {
         self.is_user_enabled(user) && (user == "root" || self.is_in_any_group(user, ISSUERS))
     }
 
+    /// What administrators have issued to themselves must end with their rights.
+    pub fn depends_on_issuer(&self, permit: &Permit) -> bool {
+        self.feature_level < crate::feature_level::TEAMS || permit.to == permit.by
+    }
+
+    /// Whether the permit outlasts what has become of its issuer.
+    pub fn keeps_permit(&self, permit: &Permit) -> bool {
+        !self.depends_on_issuer(permit) || self.keeps_permits_of(&permit.by)
+    }
+
     /// The valid permits of a user, in the order of their numbers.
     pub fn valid_user_permits<'a>(
         &'a self,
@@ -133,7 +151,9 @@ impl State {
         numbers.sort_unstable();
         numbers.dedup();
         let held = numbers.into_iter().map(|id| (id, &issued[id]));
-        held.filter(move |(_, one)| one.is_valid(now) && !self.is_issuer_suspended(&one.by))
+        held.filter(move |(_, one)| {
+            one.is_valid(now) && !(self.depends_on_issuer(one) && self.is_issuer_suspended(&one.by))
+        })
     }
 
     /// The permit that allows a call. Unlimited permits are preferred, to save the uses of limited
@@ -148,8 +168,8 @@ impl State {
         scope.paid.or(covering.min_by_key(|(_, permit)| permit.uses.is_some()).map(|(id, _)| *id))
     }
 
-    /// Removes permits that are expired or used up, or whose holder or issuer is gone. A later user
-    /// with the same name must not inherit a permit.
+    /// Removes permits that are expired or used up, or whose holder is gone. A later user with the
+    /// same name must not inherit a permit.
     pub(crate) fn prune_permits(&mut self) {
         // Check expiry by cluster time only, so that a wall clock that is briefly ahead cannot
         // cause a valid permit to be deleted.
@@ -157,7 +177,7 @@ impl State {
         let mut kept = self.permits.issued.clone();
         kept.retain(|permit| {
             let has_holder = self.config.get_by_segments(&permit.holder_config_path()).is_some();
-            permit.is_valid(now) && has_holder && self.keeps_permits_of(&permit.by)
+            permit.is_valid(now) && has_holder && self.keeps_permit(permit)
         });
         self.permits.issued = kept;
     }

@@ -6,9 +6,11 @@
 //! job changes that id afterwards.
 
 use crate::config::tree::ConfigTree;
+use crate::config::validation::BUILT_IN_GROUPS;
 use crate::job::live::{Job, parse_job_id};
 use crate::replicated_state::{AccessDenied, MatchedAccessRule, State};
 use std::sync::Arc;
+use tiebeam_proto::record::{JobRecord, Team};
 
 /// A caller's identity, for deciding which jobs the caller may see.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,12 +22,16 @@ pub struct Visibility {
     /// The sequence number at which this account's jobs begin. Earlier jobs under the same name
     /// belong to a former account.
     pub first_job: u64,
+    /// The ids of the teams that the user is in now.
+    pub teams: Vec<String>,
 }
 
 impl Visibility {
     /// Creates the identity of `user`, whose account's jobs begin at sequence number `first_job`.
     pub fn new(state: &State, user: &str, first_job: u64) -> Visibility {
-        Visibility { user: user.to_owned(), sees_all: state.can_see_all_jobs(user), first_job }
+        let teams = state.groups_of(user).filter_map(|group| team_id(&state.config, group));
+        let (teams, sees_all) = (teams.collect(), state.can_see_all_jobs(user));
+        Visibility { user: user.to_owned(), sees_all, first_job, teams }
     }
 
     /// Whether the job with this owner and id belongs to the viewer's account.
@@ -33,10 +39,33 @@ impl Visibility {
         owner == self.user && parse_job_id(job).is_some_and(|(_, number)| number >= self.first_job)
     }
 
-    /// Whether the viewer may see the job with this user and id.
-    pub fn can_see_job(&self, owner: &str, job: &str) -> bool {
-        self.sees_all || self.owns_job(owner, job)
+    pub fn is_member_of(&self, team: Option<&Team>) -> bool {
+        team.is_some_and(|team| self.teams.contains(&team.id))
     }
+
+    /// Whether the viewer may cancel or confirm a colleague's job, or pause its schedule.
+    pub fn manages(&self, team: Option<&Team>) -> bool {
+        self.is_member_of(team.filter(|team| team.manages))
+    }
+
+    /// Whether the viewer may see a job. `team` is asked only if all else has failed, because it
+    /// may have to read the job's record.
+    pub fn can_see_job(&self, owner: &str, job: &str, team: impl FnOnce() -> Option<Team>) -> bool {
+        self.sees_all
+            || self.owns_job(owner, job)
+            || !self.teams.is_empty() && self.is_member_of(team().as_ref())
+    }
+
+    pub fn can_see(&self, record: &JobRecord) -> bool {
+        self.can_see_job(&record.user, &record.job, || record.team.clone())
+    }
+}
+
+/// The `Team::id` of a group. A built-in group is no team.
+pub fn team_id(config: &ConfigTree, group: &str) -> Option<String> {
+    let is_built_in = BUILT_IN_GROUPS.iter().any(|(name, _)| *name == group);
+    let id = config.get_by_segments(&["groups", group, "id"]).filter(|_| !is_built_in)?;
+    Some(format!("{group}@{}", id.revision()))
 }
 
 /// The config revision that created the current account with this user name.
@@ -196,11 +225,16 @@ mod tests {
 
     #[test]
     fn a_viewer_owns_the_jobs_since_the_account_began() {
-        let kim = Visibility { user: "kim".into(), sees_all: false, first_job: 10 };
-        assert!(kim.can_see_job("kim", "12.11"));
-        assert!(!kim.can_see_job("kim", "13.9"));
-        assert!(!kim.can_see_job("eve", "12.11"));
+        let teams = vec!["shop@5".to_owned()];
+        let kim = Visibility { user: "kim".into(), sees_all: false, first_job: 10, teams };
+        let team = |id: &str| Some(Team { id: id.to_owned(), manages: false });
+        assert!(kim.can_see_job("kim", "12.11", || None));
+        assert!(!kim.can_see_job("kim", "13.9", || None));
+        assert!(!kim.can_see_job("eve", "12.11", || team("shop@3")));
+        assert!(kim.can_see_job("eve", "12.11", || team("shop@5")));
+        assert!(!kim.manages(team("shop@5").as_ref()));
         let administrator = Visibility { sees_all: true, ..kim };
-        assert!(administrator.can_see_job("kim", "13.9") && !administrator.owns_job("kim", "13.9"));
+        assert!(administrator.can_see_job("kim", "13.9", || None));
+        assert!(!administrator.owns_job("kim", "13.9"));
     }
 }

@@ -135,6 +135,7 @@ impl Job {
             kind: s.kind,
             log: Vec::new(),
             right: None,
+            team: s.needs.team.clone(),
             outcome: None,
             user: s.user,
             reason: s.reason,

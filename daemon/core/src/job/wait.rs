@@ -108,7 +108,7 @@ impl State {
         }
         let behind = |lock: &PathLock, state, other: &Job| {
             let record = &other.record;
-            let blocker = viewer.can_see_job(&record.user, &record.job).then(|| Blocker {
+            let blocker = viewer.can_see(record).then(|| Blocker {
                 job: record.job.clone(),
                 name: Some(record.name.clone()),
                 user: Some(record.user.clone()),

@@ -15,6 +15,14 @@ import {
   table,
 } from "../view/widgets.js";
 
+/** A permit for a plug-in's job has neither paths nor devices. @param {any} permit */
+function limitsOf({ paths, devices, where = {} }) {
+  const places = paths ?? devices;
+  if (places.length) return html`<small>on</small> ${places.join(", ")}`;
+  const limits = Object.entries(where).map(([name, values]) => `${name}: ${values.join(" or ")}`);
+  return limits.length ? html`<small>with</small> ${limits.join(", ")}` : null;
+}
+
 /** @param {any[]} all @param {string} denial */
 const permitTable = (all, denial) =>
   table(
@@ -24,9 +32,9 @@ const permitTable = (all, denial) =>
       {
         head: "May",
         cell: (row) =>
-          html`${row.may.join(", ")} <small>on</small> ${(row.paths ?? row.devices).join(", ")}
-            ${row.reveal ? html`<small>with secrets</small>` : null}
-            ${row.free ? html`<small>without an approval</small>` : null}`,
+          html`${row.may.join(", ")} ${limitsOf(row)}
+          ${row.reveal ? html`<small>with secrets</small>` : null}
+          ${row.free ? html`<small>without an approval</small>` : null}`,
       },
       { head: withZone("Until"), cell: (row) => time(row.until) ?? "no expiry", wide: true },
       { head: "Uses left", cell: (row) => row.uses ?? "any", wide: true },

@@ -125,6 +125,9 @@ export function config({ rest: path, query, draw, refresh }) {
       html`<h1>${escapeInvisible(realPaths(path)) || "Configuration"}</h1>
         ${content()}`,
     async load() {
+      // An auditor may read the log, but no value.
+      const readDenial = await denialReason("config_get");
+      if (readDenial) throw new Refusal(readDenial);
       const params = { path: path || undefined, limit: 20, details: true };
       const log = await readOrThrow("config_log", params);
       if (log[0]?.revision === revision) return 20_000;

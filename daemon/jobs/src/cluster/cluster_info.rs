@@ -104,12 +104,17 @@ fn health(run: &Run) -> Value {
 }
 
 /// The config changes that were made with `confirm_within_s` and still await confirmation. Only
-/// changes from jobs that the caller may see are listed.
+/// changes that the caller may know of are listed.
 fn unconfirmed_changes(run: &Run) -> Vec<Value> {
     let state = run.state();
     let changes = state.unconfirmed.values();
-    let visible =
-        changes.filter(|one| run.caller_job_visibility().can_see_job(&one.user, &one.job));
+    let visible = changes.filter(|one| {
+        run.caller_job_visibility().can_see_job(&one.user, &one.job, || None)
+            || run
+                .history()
+                .job_record(&one.job)
+                .is_some_and(|record| crate::may_know_of_change(run, &record))
+    });
     let row = |change: &UnconfirmedChange| {
         let remaining_us = change.remaining_us(run.clock().now_for_expiry_checks());
         json!({

@@ -46,6 +46,7 @@ pub(crate) static JOB: Job = Job {
             or use `config_diff` to see the whole change.",
         params: Args::PARAMS,
         examples: &["{}", r#"{"path": "users", "since": "2026-11-01T00:00:00Z", "limit": 10}"#],
+        groups: &["root", "exaadm", "auditor"],
         precheck: check_params,
         state_check: |state, _, params| {
             crate::shared::wildcards::refuse(
@@ -105,7 +106,8 @@ fn config_log(run: &Run, history: &dyn JobHistoryReader) -> Result<Value, JobErr
         ConfigLogSinceParam::Revision(first) => query.first_revision = first,
         ConfigLogSinceParam::Time(first) => query.since = Some(first),
     }
-    let is_holder = permitted_paths(run, "config_log").is_some();
+    let is_holder =
+        permitted_paths(run, "config_log").is_some() && !run.caller_job_visibility().sees_all;
     let redactor = Redactor::new(run);
     let summarize = match (args.details, args.values) {
         (true, _) => crate::shared::job_summary::describe_changes,

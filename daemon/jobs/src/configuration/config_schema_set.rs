@@ -73,11 +73,16 @@ fn secret_paths(params: &Params) -> Result<Vec<ConfigPath>, RpcError> {
     secrets.to_vec().iter().map(parse).collect()
 }
 
-fn check_params(params: &Params) -> Result<(), RpcError> {
-    if Args::read(params).schema.is_some_and(keywords::spells_out_secret) {
+pub(crate) fn refuse_spelt_out_secret(schema: &Value) -> Result<(), RpcError> {
+    if keywords::spells_out_secret(schema) {
         let why = "a secret has a `default` or `const`, and a schema is stored in clear";
         return Err(RpcError::invalid("schema", why).hint("leave it out, and set the value"));
     }
+    Ok(())
+}
+
+fn check_params(params: &Params) -> Result<(), RpcError> {
+    Args::read(params).schema.map(refuse_spelt_out_secret).transpose()?;
     check_app_path(params)?;
     secret_paths(params)?;
     match Args::read(params).schema {

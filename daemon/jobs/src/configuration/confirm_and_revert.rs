@@ -2,6 +2,7 @@
 //! `confirm_within_s`.
 
 use super::config_schema_set::plaintext_secret_paths;
+use super::waiting_changes::{may_confirm, may_revert, may_see};
 use crate::framework::params::params;
 use crate::shared::reverts::find_revert;
 use crate::{Job, JobError, Run};
@@ -24,7 +25,7 @@ params! { struct Args<'a> {
 
 /// The declaration that `config_confirm` and `config_revert` share. Neither job requires a group
 /// membership, because the unconfirmed change may have removed its own author's rights. The job
-/// functions instead check that the caller is that author or an administrator.
+/// functions check the caller instead.
 const DECLARATION: Declaration = Declaration {
     group: "configuration",
     params: Args::PARAMS,
@@ -38,21 +39,23 @@ pub(crate) static CONFIRM: Job = Job {
     declaration: Declaration {
         name: "config_confirm",
         summary: "Keep a change that was made with `confirm_within_s`",
-        description: "Only the change's user and `exaadm` can confirm it. The job fails if the \
-            change is already confirmed or reverted.",
+        description: "Only the change's user, its team and `exaadm` can confirm it. The job fails \
+            if the change is already confirmed or reverted.",
         ..DECLARATION
     },
-    run: |run| Box::pin(async move { cancel_auto_revert_timer(&run).map(|_| Value::Null) }),
+    run: |run| {
+        Box::pin(async move { cancel_auto_revert_timer(&run, may_confirm).map(|_| Value::Null) })
+    },
 };
 
 pub(crate) static REVERT: Job = Job {
     declaration: Declaration {
         name: "config_revert",
         summary: "Revert a change that waits for its confirmation",
-        description: "Makes a new revision with the old values, including secrets. Only the \
-            change's user and `exaadm` can revert it, and the master does so when the time is \
-            over. A path that has changed since is left as it is, with a warning. A change that is \
-            reverted already is no error. Returns the diff.",
+        description: "Makes a new revision with the old values, including secrets. Whoever may \
+            confirm the change, or undo all its paths, can revert it, and the master does so when \
+            the time is over. A path that has changed since is left as it is, with a warning. A \
+            change that is reverted already is no error. Returns the diff.",
         locks: |state, params| {
             let paths = state.unconfirmed_change(job_id(params)).into_iter().flat_map(|c| &c.paths);
             paths.map(|changed| PathLock::write(&changed.path)).collect()
@@ -67,40 +70,46 @@ fn job_id(params: &Params) -> &str {
 }
 
 pub(super) fn narrow_locks(run: &Run, _: bool) -> Option<Vec<PathLock>> {
-    allowed_change(run).is_none().then(Vec::new)
+    allowed_change(run, may_revert).is_none().then(Vec::new)
 }
 
-fn allowed_change(run: &Run) -> Option<UnconfirmedChange> {
-    let state = run.state();
-    let id = job_id(run.params());
-    let is_allowed = |change: &&UnconfirmedChange| {
-        state.can_cancel_any_job(run.caller())
-            || run.caller_job_visibility().owns_job(&change.user, id)
-    };
-    state.unconfirmed_change(id).filter(is_allowed).cloned()
+type Right = fn(&Run, &UnconfirmedChange) -> bool;
+
+fn allowed_change(run: &Run, has_right: Right) -> Option<UnconfirmedChange> {
+    run.state().unconfirmed_change(job_id(run.params())).filter(|it| has_right(run, it)).cloned()
 }
 
 /// Finds the unconfirmed change that `job_id` names, and stops the countdown to its automatic
 /// revert. If two jobs do this for the same change, the state machine accepts only the first.
-fn cancel_auto_revert_timer(run: &Run) -> Result<UnconfirmedChange, JobError> {
+fn cancel_auto_revert_timer(run: &Run, has_right: Right) -> Result<UnconfirmedChange, JobError> {
     let id = job_id(run.params());
-    let change =
-        allowed_change(run).ok_or_else(|| JobError::Failed(no_unconfirmed_change_message(id)))?;
+    let Some(change) = allowed_change(run, has_right) else {
+        let is_seen: Right =
+            |run, it| run.history().job_record(&it.job).is_some_and(|it| may_see(run, &it));
+        return Err(JobError::Failed(match allowed_change(run, is_seen) {
+            Some(_) => format!(
+                "job {id} waits for its user, its team or an administrator. A permit with \
+                 config_undo on all its paths allows a revert, with config_set if it replaces a \
+                 secret"
+            ),
+            None => no_unconfirmed_change_message(id),
+        }));
+    };
     run.add_state_write(PlannedStateWrite::ResolveUnconfirmed { job: id.to_owned() });
     Ok(change)
 }
 
 async fn config_revert(run: Run) -> Result<Value, JobError> {
-    if allowed_change(&run).is_none()
+    if allowed_change(&run, may_revert).is_none()
         && let Some(change) = run.history().job_record(job_id(run.params()))
-        && run.caller_job_visibility().can_see_job(&change.user, &change.job)
+        && may_see(&run, &change)
         && let Some(revert) = find_revert(&run, &change, change.result.result_revision.unwrap_or(0))
     {
         run.warn(format!("job {} has reverted this change already", revert.job));
         return Ok(json!([]));
     }
     let mut revision = None;
-    for changed in cancel_auto_revert_timer(&run)?.paths {
+    for changed in cancel_auto_revert_timer(&run, may_revert)?.paths {
         let at = ConfigPath::from_unchecked(&changed.path);
         if !is_unmodified_since_change(&run, &at, &changed) {
             run.warn(format!("{at} has changed since, and is left as it is"));

@@ -22,3 +22,4 @@ mod restored_secrets;
 mod rollback_rules;
 mod rollback_writes;
 pub mod settings_list;
+pub(crate) mod waiting_changes;

@@ -2,7 +2,7 @@
 
 use super::document::{CLUSTER_KEY, Definition, Entry, Section};
 use super::ownership::{self, Listed};
-use super::{devices, entries, export, permits, prune, secrets, values};
+use super::{devices, entries, export, permits, prune, secrets, team, values};
 use crate::shared::template_changes::with_config;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -15,7 +15,14 @@ use tiebeam_core::job::declaration::Params;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_core::{ConfigTree, State};
 
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Role {
+    Administrator,
+    Team,
+}
+
 pub(super) struct Apply<'a> {
+    pub role: Role,
     pub run: &'a Run,
     pub definition: &'a Definition<'a>,
     /// Whether a missing secret is a change, and not an error.
@@ -25,15 +32,23 @@ pub(super) struct Apply<'a> {
 }
 
 impl<'a> Apply<'a> {
-    pub fn new(run: &'a Run, definition: &'a Definition<'a>, is_diff: bool) -> Apply<'a> {
+    pub fn new(
+        run: &'a Run,
+        definition: &'a Definition<'a>,
+        role: Role,
+        is_diff: bool,
+    ) -> Apply<'a> {
         let config = run.config();
         let sections = definition.sections.keys().filter(|it| **it != Section::Values);
         let exported = sections.map(|it| (*it, export::entries(&config, *it))).collect();
-        Apply { run, definition, is_diff, exported }
+        Apply { role, run, definition, is_diff, exported }
     }
 
     pub async fn run(&self) -> Result<Value, JobError> {
         self.check_cluster_name()?;
+        if self.role == Role::Team {
+            team::check_schemas(&self.run.state(), self.definition)?;
+        }
         self.warn_of_unused_secrets();
         self.warn_of_doubtful_secrets();
         // The nested jobs read a staged State, whose revisions no other job can know.
@@ -45,7 +60,7 @@ impl<'a> Apply<'a> {
         self.set_settings()?;
         entries::set_all(self, Section::Groups).await?;
         entries::set_all(self, Section::Users).await?;
-        if !self.staged().may_issue_permits(self.run.caller()) {
+        if self.role == Role::Administrator && !self.staged().may_issue_permits(self.run.caller()) {
             return Err(JobError::Declined(format!(
                 "{}: this would end your own rights; another administrator must apply it",
                 Section::Users.label(self.run.caller())
@@ -64,7 +79,7 @@ impl<'a> Apply<'a> {
         entries::take_over_stopped_schedules(self, &state)?;
         prune::warn_of_what_stays(self);
         let changes = self.run.shown_changes();
-        ownership::record(self.run, self.definition, listed)?;
+        ownership::record(self, listed)?;
         if self.is_diff && changes.is_empty() && !self.run.config_changes().is_empty() {
             self.run.warn("apply this definition, so that the cluster notes which entries it has");
         }

@@ -12,20 +12,22 @@ mod ownership;
 mod permits;
 mod prune;
 mod secrets;
+pub(crate) mod team;
 mod values;
 
+use crate::configuration::config_schema_set::refuse_spelt_out_secret;
 use crate::framework::execution::review_changes;
 use crate::framework::params::params;
-use crate::shared::config_path_permits::any_permits;
+use crate::shared::config_path_permits::{any_permits, check_size_of_marks};
 use crate::shared::template_changes::preview::{Sight, failing_templates};
 use crate::{Job, JobError, Run};
-use apply::Apply;
-use document::Definition;
+use apply::{Apply, Role};
+use document::{Definition, Section};
 use serde_json::{Value, json};
-use tiebeam_core::State;
-use tiebeam_core::device_action_state::PermitsCoveringJob;
+use tiebeam_core::access::permits::Permit;
 use tiebeam_core::feature_level::SITE_SAFETY;
-use tiebeam_core::job::declaration::{Caller, Declaration, Params, Redaction};
+use tiebeam_core::job::declaration::{Declaration, Params, Redaction};
+use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::{Kind, RpcError};
 
 params! { struct Args<'a> {
@@ -88,7 +90,9 @@ pub(crate) static DIFF: Job = Job {
             where that job would fail, but shows a missing secret as a change. If a rollout would \
             fail, it warns and adds `failing_templates`. A permit allows it \
             only without `secrets`.",
-        scope: Some(permits_for_diff),
+        scope: Some(|state, caller, params| {
+            team::covering_permits("cluster_diff", state, caller, params)
+        }),
         ..WITH_DEFINITION
     },
     run: |run| Box::pin(cluster_diff(run)),
@@ -102,7 +106,11 @@ pub(crate) static APPLY: Job = Job {
         description: "Changes all entries in one revision, or none. An entry has the parameters of \
             the job that creates it, and replaces the stored one. Passwords, tokens, holds, pins \
             and pauses stay. An equal definition changes nothing. Returns `{changes}`, and the \
-            permits that it has `issued` and `revoked`.",
+            permits that it has `issued` and `revoked`. A permit covers a definition that has a \
+            `name`, and only values and schemas within its paths.",
+        scope: Some(|state, caller, params| {
+            team::covering_permits("cluster_apply", state, caller, params)
+        }),
         locks: |state, params| {
             Definition::parse(state, params).map(|it| it.locks()).unwrap_or_default()
         },
@@ -111,18 +119,13 @@ pub(crate) static APPLY: Job = Job {
     run: |run| Box::pin(cluster_apply(run)),
 };
 
-/// With `secrets`, a holder could test guesses against the stored secrets.
-fn permits_for_diff(state: &State, caller: Caller<'_>, params: &Params) -> PermitsCoveringJob {
-    match Args::read(params).secrets {
-        Some(_) => PermitsCoveringJob::default(),
-        None => any_permits("cluster_diff", state, caller),
-    }
-}
-
 /// Refuses what must not reach a record: any misplaced field may be a secret.
 fn check_call<'a>(state: &State, params: &'a Params) -> Result<Definition<'a>, RpcError> {
     let definition = Definition::parse(state, params)?;
     let preview = values::preview(state, &definition);
+    for entry in definition.entries(Section::Schemas) {
+        refuse_spelt_out_secret(entry.fields).map_err(|it| entry.refusal(it))?;
+    }
     for entry in definition.all_entries() {
         secrets::check_places(&preview, &definition, entry).map_err(|it| entry.refusal(it))?;
         entries::check_fields(entry).map_err(|it| entry.refusal(it))?;
@@ -142,33 +145,57 @@ async fn cluster_export(run: Run) -> Result<Value, JobError> {
     Ok(definition)
 }
 
+/// The permit by which a holder runs the job. Another job may have taken the name since the call.
+fn permit_of(run: &Run, job: &str) -> Result<Option<Permit>, JobError> {
+    let state = run.state();
+    if !run.needs_permit(&state) {
+        return Ok(None);
+    }
+    let covering = team::covering_permits(job, &state, run.caller_and_time(), run.params()).permits;
+    let usable = covering.iter().filter(|id| run.may_use_permit(**id));
+    let widest = usable.map(|id| &state.permits.issued[id]).max_by_key(|it| team::shows_all(it));
+    let why = || JobError::Declined("no permit of yours covers this definition any more".into());
+    widest.cloned().map(Some).ok_or_else(why)
+}
+
 async fn cluster_apply(run: Run) -> Result<Value, JobError> {
     let definition = check_call(&run.state(), run.params())?;
-    Apply::new(&run, &definition, false).run().await
+    let role = permit_of(&run, "cluster_apply")?.map_or(Role::Administrator, |_| Role::Team);
+    let output = Apply::new(&run, &definition, role, false).run().await?;
+    let schemas = definition.entries(Section::Schemas).iter();
+    let covered = Vec::from_iter(schemas.map(|entry| ConfigPath::from_unchecked(&entry.name)));
+    check_size_of_marks(&run, &["cluster_apply"], &covered)?;
+    Ok(output)
 }
 
 async fn cluster_diff(run: Run) -> Result<Value, JobError> {
     let state = run.state();
     let definition = check_call(&state, run.params())?;
-    let is_administrator = state.may_issue_permits(run.caller());
-    // Schedules and permits are checked against their owner's rights, which a holder lacks.
-    let permits = any_permits("cluster_diff", &state, run.caller_and_time()).permits;
-    let issuer = permits.first().and_then(|id| state.permits.issued.get(id)).map(|it| &*it.by);
-    let owner = issuer.filter(|_| !is_administrator).unwrap_or(run.caller());
+    let permit = permit_of(&run, "cluster_diff")?;
+    let (role, owner) = match &permit {
+        None => (Role::Administrator, run.caller()),
+        Some(permit) if !team::shows_all(permit) => (Role::Team, run.caller()),
+        // Schedules and permits are checked against their owner's rights, which a holder lacks.
+        Some(Permit { by, .. }) if state.may_issue_permits(by) => (Role::Administrator, &**by),
+        Some(_) => (Role::Administrator, "root"),
+    };
     let draft = run.fork(owner, Params::new(), State::clone(&state));
-    let output = Apply::new(&draft, &definition, true).run().await?;
+    let output = Apply::new(&draft, &definition, role, true).run().await?;
     draft.validate_writes()?;
-    if is_administrator {
+    if permit.is_none() {
         review_changes(&DIFF, &draft)?;
     } else {
         crate::shared::sign_on::check_mapped_groups_stay(&draft)?;
     }
-    let sight = if is_administrator { Sight::All } else { Sight::NoSecrets };
-    let failing = Box::pin(failing_templates(&draft, sight)).await;
-    draft.take_writes_and_warnings().1.into_iter().for_each(|warning| run.warn(warning));
     let mut output = json!({"changes": output["changes"]});
-    if !failing.is_empty() {
-        output["failing_templates"] = json!(failing);
+    // A template may read other paths too, so a team learns nothing of it.
+    if role == Role::Administrator {
+        let sight = if permit.is_none() { Sight::All } else { Sight::NoSecrets };
+        let failing = Box::pin(failing_templates(&draft, sight)).await;
+        if !failing.is_empty() {
+            output["failing_templates"] = json!(failing);
+        }
     }
+    draft.take_writes_and_warnings().1.into_iter().for_each(|warning| run.warn(warning));
     Ok(output)
 }

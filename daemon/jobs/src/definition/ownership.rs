@@ -3,9 +3,10 @@
 //! `definitions/NAME/SECTION/ENTRY` holds a hash of the entry as that definition left it. Operating
 //! state is not part of the hash.
 
-use super::document::{Definition, Section};
+use super::apply::{Apply, Role};
+use super::document::Section;
 use super::entries::write_if_changed;
-use super::export;
+use super::{export, team};
 use crate::framework::error::list_some;
 use crate::{JobError, Run};
 use serde_json::{Value, json};
@@ -102,11 +103,8 @@ pub(super) fn warn_by_text(run: &Run, section: Section, texts: Vec<(String, &str
 }
 
 /// Writes down what the definition owns after the job's changes.
-pub(super) fn record(
-    run: &Run,
-    definition: &Definition<'_>,
-    mut listed: Listed,
-) -> Result<(), JobError> {
+pub(super) fn record(apply: &Apply<'_>, mut listed: Listed) -> Result<(), JobError> {
+    let Apply { run, definition, .. } = *apply;
     let [before, after] = [run.state().config.clone(), run.config()];
     let mut sections = BTreeMap::new();
     for section in Section::all() {
@@ -138,7 +136,15 @@ pub(super) fn record(
         sections.extend((!hashes.is_empty()).then_some((section.name(), hashes)));
     }
     match definition.name.map(|name| path(&[DEFINITIONS, name])) {
-        Some(at) if !sections.is_empty() => write_if_changed(run, &at, json!(sections)),
+        Some(at) if !sections.is_empty() => {
+            let mut entry = json!(sections);
+            if apply.role == Role::Team {
+                let owned =
+                    sections.get(Section::Schemas.name()).into_iter().flat_map(|it| it.keys());
+                entry[team::KEY] = team::made_schemas(run, definition, owned);
+            }
+            write_if_changed(run, &at, entry)
+        }
         Some(at) if run.has_config_path(&at) => run.remove_config(&at),
         _ => Ok(()),
     }

@@ -20,9 +20,13 @@ type Entries = BTreeMap<String, Value>;
 
 fn entry(permit: &Permit) -> (String, Value) {
     let mut fields = json!({"to": permit.to, "may": BTreeSet::from_iter(&permit.may)});
-    match permit.paths.is_empty() {
-        true => fields["devices"] = json!(BTreeSet::from_iter(&permit.devices)),
-        false => fields["paths"] = json!(BTreeSet::from_iter(&permit.paths)),
+    for (key, list) in [("devices", &permit.devices), ("paths", &permit.paths)] {
+        if !list.is_empty() {
+            fields[key] = json!(BTreeSet::from_iter(list));
+        }
+    }
+    if !permit.r#where.is_empty() {
+        fields["where"] = json!(permit.r#where);
     }
     if permit.reveal {
         fields["reveal"] = json!(true);
@@ -36,13 +40,13 @@ fn entry(permit: &Permit) -> (String, Value) {
     (format!("{} {fields}", permit.to), fields)
 }
 
-/// The permits that end neither by time nor by use, and whose holder and issuer are there.
+/// The permits that end neither by time nor by use, and whose holder is there.
 fn lasting(state: &State) -> impl Iterator<Item = (&u64, &Permit)> {
     state.permits.issued.iter().filter(|(_, permit)| {
         permit.expires_us.is_none()
             && permit.uses.is_none()
             && state.config.get_by_segments(&permit.holder_config_path()).is_some()
-            && state.keeps_permits_of(&permit.by)
+            && state.keeps_permit(permit)
     })
 }
 
@@ -110,7 +114,7 @@ pub(super) async fn set_all(apply: &Apply<'_>) -> Result<Applied, JobError> {
     };
     let mut state = apply.staged();
     let mut kept = state.permits.issued.clone();
-    kept.retain(|permit| state.keeps_permits_of(&permit.by));
+    kept.retain(|permit| state.keeps_permit(permit));
     state.permits.issued = kept;
     let mut present = entries(&state);
     let mut listed = BTreeSet::new();

@@ -9,6 +9,7 @@ use crate::configuration::config_schema_set::{self, plaintext_secret_paths};
 use crate::shared::app_config_writes::{
     may_record, refuse_sealed_secret_key, without_secrets, write_value_sealing_secrets,
 };
+use crate::shared::config_path_permits::revealable_paths;
 use crate::shared::secret_marks::{self, Schemas};
 use crate::shared::template_changes::with_config;
 use crate::shared::wildcards;
@@ -164,6 +165,7 @@ fn set_value(apply: &Apply<'_>, entry: &Entry<'_>) -> Result<(), JobError> {
     let at = entry.stored_path();
     let config = run.config();
     let stored_at = |place: &ConfigPath| config.get(place).map(|node| node.to_sealed_value());
+    let revealable = revealable_paths(run);
     let mut missing = Vec::new();
     let mut exposed = None;
     // `config_set` keeps a secret if it gets the hash that `config_get` shows.
@@ -172,7 +174,12 @@ fn set_value(apply: &Apply<'_>, entry: &Entry<'_>) -> Result<(), JobError> {
         let stored = stored_at(&place).unwrap_or_default();
         let kept = sealed_secret_digest(&stored).map(|digest| json!({"secret": digest}));
         match (apply.given_secret(name), kept) {
-            (Some(given), Some(kept)) if secrets::is_stored(run, &stored, given) => kept,
+            // A dry run would tell whoever may not reveal the secret whether a guess is right.
+            (Some(given), Some(kept))
+                if place.is_within(&revealable) && secrets::is_stored(run, &stored, given) =>
+            {
+                kept
+            }
             (Some(given), _) => {
                 exposed = exposed.take().or((*given == stored).then_some(place));
                 given.clone()
@@ -197,7 +204,7 @@ fn set_value(apply: &Apply<'_>, entry: &Entry<'_>) -> Result<(), JobError> {
         refuse_sealed_secret_key(&value)?;
         if !places.contains(&at) {
             let known = without_secrets(&value, &at, &places);
-            write_value_sealing_secrets(run, &at, known, &[ConfigPath::root()].into())?;
+            write_value_sealing_secrets(run, &at, known, &revealable)?;
         }
         places.iter().zip(stand_ins).try_for_each(|(place, it)| run.set_config(place, it))
     };

@@ -2,10 +2,11 @@
 
 use super::action::action_params::{MAINTENANCE_GRANT, NETWORK_GRANT, ParsedDeviceAction};
 use super::permit_list::permit_to_json;
-use super::shared_params::{self, DEVICES};
+use super::shared_params::{self, DEVICES_OR_ALL};
 use crate::framework::params::{Strings, params};
 use crate::shared::config_path_permits::{self, DEFINITION_JOBS, TEAM_JOBS};
-use crate::shared::wildcards;
+use crate::shared::plugin_job_definitions::find_plugin_job;
+use crate::shared::{plugin_permits, wildcards};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::access::permits::Permit;
@@ -29,11 +30,13 @@ params! { struct Args<'a> {
     /// a user, or group:g for a group of users
     to: &'a str = mandatory(Line);
     may: Strings<'a> = mandatory(Lines).with_help(MAY_HELP);
-    devices: Option<Strings<'a>> = DEVICES
-        .with_help("the devices that the permit covers: any selector except `failed:JOB`")
-        .with_alternative_params(&["paths"]);
+    /// the devices that the permit covers: any selector except `failed:JOB`
+    devices: Option<Strings<'a>> = DEVICES_OR_ALL;
     /// paths below `app`, in place of `devices`
     paths: Option<Strings<'a>> = optional(Lines);
+    /// for a plug-in's job: the value, or the list of values, that each of these parameters must
+    /// have, such as {service: shop, env: [dev, staging]}
+    r#where: Option<&'a Params> = optional(Dict);
     /// let config_get return the secrets at `paths` (default: false)
     reveal: bool = optional(Bool);
     /// seconds for which the permit is valid (default: until it is revoked)
@@ -51,13 +54,15 @@ pub(crate) static JOB: Job = Job {
         name: "permit_issue",
         group: "devices",
         summary: "Allow a user or group to run certain jobs on certain devices or paths",
-        description: "The holder logs in and sees only these devices or paths. A permit ends \
-            when its issuer loses the necessary rights. Returns `{permit, to, may, devices, \
+        description: "The holder logs in and sees only these devices or paths. A permit for a \
+            plug-in's job has neither. The members of a group see each other's jobs. A permit \
+            outlasts its issuer. Returns `{permit, to, may, devices, \
             by, until, uses}`, and `paths`, `reveal` and any `bytes_max` for a permit with paths.",
         params: Args::PARAMS,
         examples: &[
             r#"{"to": "bob", "may": ["device_power/cycle"], "devices": "rack=r1", "uses": 3}"#,
             r#"{"to": "bob", "may": ["config_get", "config_set"], "paths": ["app/web"]}"#,
+            r#"{"to": "group:shop", "may": ["team"], "paths": ["app/shop"]}"#,
         ],
         locks: |_, _| vec![PathLock::write("permits")],
         state_check: |state, caller, params| parse_permit(state, caller, params).map(drop),
@@ -73,7 +78,60 @@ const ACTIONS_HELP: &str = "device_status, device_reboot[/maintenance or /networ
 const MAY_HELP: &str = "for devices: device_status, device_reboot[/maintenance or /network], \
     device_power[/TO], device_run[/PROGRAM], firmware_update; for paths: config_get, config_set, \
     config_merge, config_delete, config_log, config_diff, config_blame, config_undo, \
-    config_schema_set/secrets, template_servers; for the path app: cluster_export, cluster_diff";
+    config_schema_set/secrets, template_servers, cluster_diff, cluster_apply, or team for all but \
+    config_diff; for the path app: cluster_export; or the jobs of plug-ins";
+
+/// What `team` stands for. It is written out, so that a later release adds nothing to a permit.
+const TEAM: [&str; 11] = [
+    "config_get",
+    "config_set",
+    "config_merge",
+    "config_delete",
+    "config_log",
+    "config_blame",
+    "config_undo",
+    config_path_permits::MARK_SECRETS,
+    config_path_permits::SERVERS,
+    "cluster_diff",
+    "cluster_apply",
+];
+
+fn parse_may(given: &[String]) -> Vec<String> {
+    let mut may = Vec::new();
+    for name in selector::split_selectors(given) {
+        for name in if name == "team" { &TEAM[..] } else { std::slice::from_ref(&name) } {
+            if !may.iter().any(|known| known == name) {
+                may.push((*name).to_owned());
+            }
+        }
+    }
+    may
+}
+
+fn require_teams(state: &State, field: &str) -> Result<(), RpcError> {
+    match state.feature_level < feature_level::TEAMS {
+        true => Err(RpcError::not_in_this_version(field)),
+        false => Ok(()),
+    }
+}
+
+fn parse_plugin_permit(state: &State, params: &Params, permit: Permit) -> Result<Permit, RpcError> {
+    require_teams(state, "may")?;
+    let others = ["devices", "paths", "reveal", "uses", "bytes_max"];
+    let is_given = |name: &&str| params.get(*name).is_some_and(|it| it != false);
+    if let Some(name) = others.into_iter().find(is_given) {
+        return Err(RpcError::invalid(name, "a permit for a plug-in's job does not have it"));
+    }
+    let find = |may: &String| Some(&find_plugin_job(&state.config, may)?.declaration);
+    let jobs = permit.may.iter().map(find).collect::<Option<Vec<_>>>().ok_or_else(|| {
+        RpcError::invalid(
+            "may",
+            "give only jobs of plug-ins, and issue another permit for the rest",
+        )
+    })?;
+    let limits = Args::read(params).r#where.map(|it| plugin_permits::parse_limits(&jobs, it));
+    Ok(Permit { devices: Vec::new(), r#where: limits.transpose()?.unwrap_or_default(), ..permit })
+}
 
 /// Validates the parameters of a permit that covers config paths instead of devices, and adds
 /// `paths` and `reveal` to `permit`.
@@ -98,24 +156,25 @@ fn parse_path_permit(state: &State, params: &Params, permit: Permit) -> Result<P
     let paths = given.iter().map(parse).collect::<Option<Vec<_>>>().filter(|all| !all.is_empty());
     let paths = paths.ok_or_else(|| RpcError::invalid("paths", "give paths such as app/web"))?;
     paths.iter().try_for_each(|path| wildcards::refuse(&state.config, "paths", path))?;
-    if permit.may.iter().any(|may| DEFINITION_JOBS.contains(&may.as_str()))
-        && !paths.iter().any(|path| path == "app")
-    {
-        return Err(whole_definition_error());
+    let allows = |job: &str| permit.may.iter().any(|may| may == job);
+    let has_all = paths.iter().any(|path| path == "app");
+    if allows("cluster_export") && !has_all {
+        let why = "cluster_export shows the whole definition, so give `paths: [app]`";
+        return Err(RpcError::invalid("paths", why));
+    }
+    // An older master would show such a holder the whole definition.
+    if allows("cluster_apply") || allows("cluster_diff") && !has_all {
+        require_teams(state, "may")?;
     }
     Ok(Permit { devices: Vec::new(), paths, reveal, ..permit })
-}
-
-fn whole_definition_error() -> RpcError {
-    let why = "cluster_export and cluster_diff show the whole definition, so give `paths: [app]`";
-    RpcError::invalid("paths", why)
 }
 
 fn parse_permit(state: &State, caller: Caller<'_>, params: &Params) -> Result<Permit, RpcError> {
     let args = Args::read(params);
     let permit = Permit {
         to: args.to.to_owned(),
-        may: selector::split_selectors(&args.may.to_vec()).map(str::to_owned).collect(),
+        may: parse_may(&args.may.to_vec()),
+        manages: args.to.starts_with("group:") && state.feature_level >= feature_level::TEAMS,
         devices: shared_params::device_selectors(params),
         by: caller.user.to_owned(),
         expires_us: args.ttl_s.map(|seconds| seconds * 1_000_000),
@@ -127,8 +186,19 @@ fn parse_permit(state: &State, caller: Caller<'_>, params: &Params) -> Result<Pe
     if state.config.get_by_segments(&permit.holder_config_path()).is_none() {
         return Err(RpcError::invalid("to", "name a user, or group:g; see user_list, group_list"));
     }
+    if permit.may.iter().any(|may| find_plugin_job(&state.config, may).is_some()) {
+        return parse_plugin_permit(state, params, permit);
+    }
+    if args.r#where.is_some() {
+        return Err(RpcError::invalid("where", "only a permit for a plug-in's job has it")
+            .hint("name such a job in `may`; plugin_list shows them"));
+    }
     if args.paths.is_some() {
         return parse_path_permit(state, params, permit);
+    }
+    if args.devices.is_none() {
+        return Err(RpcError::invalid("devices", "give `devices` or `paths`")
+            .hint("or name the job of an installed plug-in in `may`"));
     }
     if args.reveal {
         return Err(RpcError::invalid("reveal", "only a permit for `paths` has it"));
@@ -137,7 +207,7 @@ fn parse_permit(state: &State, caller: Caller<'_>, params: &Params) -> Result<Pe
         return Err(RpcError::invalid("bytes_max", "only a permit for `paths` has it"));
     }
     if permit.may.iter().any(|may| DEFINITION_JOBS.contains(&may.as_str())) {
-        return Err(whole_definition_error());
+        return Err(RpcError::invalid("paths", "a permit for definitions needs `paths`"));
     }
     let registry = DeviceRegistry::from_config(&state.config);
     let is_known = |may: &String| match may.split_once('/') {
@@ -165,6 +235,7 @@ fn permit_memory_bytes(permit: &Permit) -> usize {
         .iter()
         .chain(&permit.may)
         .chain(&permit.paths)
+        .chain(permit.r#where.iter().flat_map(|(name, values)| values.iter().chain([name])))
         .map(|text| size_of::<String>() + text.len())
         .sum()
 }

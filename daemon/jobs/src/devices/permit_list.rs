@@ -12,7 +12,7 @@ pub(crate) static JOB: Job = Job {
         group: "devices",
         summary: "List the permits that are valid",
         description: "Returns `[{permit, to, may, devices, by, until, uses}]`, where `uses` is \
-            the number of uses left. Users outside exaadm see only their own permits.",
+            the number of uses left. Users outside exaadm and auditor see only their own permits.",
         users: &[],
         groups: &[],
         everyone: true,
@@ -24,10 +24,12 @@ pub(crate) static JOB: Job = Job {
 
 /// Formats a permit for a job's result.
 pub(crate) fn permit_to_json(
-    (id, Permit { to, may, devices, paths, reveal, by, until, uses, bytes_max, free, .. }): (
-        &u64,
-        &Permit,
-    ),
+    (
+        id,
+        Permit {
+            to, may, devices, paths, reveal, by, until, uses, bytes_max, free, r#where, ..
+        },
+    ): (&u64, &Permit),
 ) -> Value {
     let mut permit = json!({
         "permit": id, "to": to, "may": may, "devices": devices,
@@ -36,6 +38,9 @@ pub(crate) fn permit_to_json(
     if !paths.is_empty() {
         permit["paths"] = json!(paths);
         permit["reveal"] = json!(reveal);
+    }
+    if !r#where.is_empty() {
+        permit["where"] = json!(r#where);
     }
     if *free {
         permit["free"] = json!(true);
@@ -49,10 +54,14 @@ pub(crate) fn permit_to_json(
 async fn permit_list(run: Run) -> Result<Value, JobError> {
     let state = run.state();
     let Caller { user, now } = run.caller_and_time();
-    if !state.may_issue_permits(user) {
+    if !state.can_see_all_jobs(user) {
         return Ok(state.valid_user_permits(user, now).map(permit_to_json).collect());
     }
-    let suspended = state.permits.issued.iter().filter(|(_, it)| state.is_issuer_suspended(&it.by));
+    let suspended = state
+        .permits
+        .issued
+        .iter()
+        .filter(|(_, it)| state.depends_on_issuer(it) && state.is_issuer_suspended(&it.by));
     let ids = Vec::from_iter(suspended.map(|(id, _)| id));
     if !ids.is_empty() {
         let ids = crate::framework::error::list_some(&ids, 20);

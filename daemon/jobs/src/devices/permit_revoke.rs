@@ -8,10 +8,13 @@ use tiebeam_core::feature_level;
 use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
+use tiebeam_proto::RpcError;
 
-params! { struct Args {
+params! { struct Args<'a> {
     /// the number of the permit, as listed by permit_list
-    permit: i64 = mandatory(Int);
+    permit: Option<i64> = mandatory(Int).with_alternative_params(&["by"]);
+    /// revoke all permits that this user has issued, and return them as a list
+    by: Option<&'a str> = optional(Line);
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -23,7 +26,13 @@ pub(crate) static JOB: Job = Job {
             request. All other devices are declined. Returns the permit, unless it had \
             already ended.",
         params: Args::PARAMS,
-        examples: &[r#"{"permit": 7}"#],
+        examples: &[r#"{"permit": 7}"#, r#"{"by": "carol"}"#],
+        precheck: |params| match Args::read(params) {
+            Args { permit: Some(_), by: Some(_) } => {
+                Err(RpcError::invalid("by", "give either `permit` or `by`"))
+            }
+            _ => Ok(()),
+        },
         locks: |_, _| vec![PathLock::write("permits")],
         since_level: feature_level::ACTS,
         ..Declaration::MODIFY
@@ -33,9 +42,18 @@ pub(crate) static JOB: Job = Job {
 
 async fn permit_revoke(run: Run) -> Result<Value, JobError> {
     let permits = &run.state().permits;
-    let id = u64::try_from(Args::read(run.params()).permit)
-        .ok()
-        .filter(|id| (1..=permits.last).contains(id));
+    let Args { permit, by } = Args::read(run.params());
+    if let Some(issuer) = by {
+        let issued = Vec::from_iter(permits.issued.iter().filter(|(_, it)| it.by == issuer));
+        if issued.is_empty() {
+            return Err(JobError::Failed(format!("no permit is by {issuer}; see permit_list")));
+        }
+        issued
+            .iter()
+            .for_each(|(id, _)| run.add_state_write(PlannedStateWrite::PermitRevoke { id: **id }));
+        return Ok(issued.into_iter().map(permit_to_json).collect());
+    }
+    let id = u64::try_from(permit.unwrap_or(0)).ok().filter(|id| (1..=permits.last).contains(id));
     let id = id.ok_or_else(|| JobError::failed("there is no such `permit`; see permit_list"))?;
     run.add_state_write(PlannedStateWrite::PermitRevoke { id });
     Ok(permits.issued.get_key_value(&id).map(permit_to_json).unwrap_or_default())

@@ -122,6 +122,7 @@ async fn probe_row(
 
 /// Annotates status rows with past actions and advice for one caller.
 pub(super) struct DeviceRemediationAdviser<'a> {
+    run: &'a Run,
     state: &'a State,
     caller: Caller<'a>,
     viewer: Visibility,
@@ -148,6 +149,7 @@ impl<'a> DeviceRemediationAdviser<'a> {
         };
         let rules = visible.advice_rules().into_iter().map(counted).collect();
         DeviceRemediationAdviser {
+            run,
             state,
             caller,
             viewer,
@@ -243,7 +245,8 @@ impl<'a> DeviceRemediationAdviser<'a> {
     }
 
     fn past_action_to_json(&self, act: &PastDeviceAction) -> Value {
-        let job = self.viewer.can_see_job(&act.user, &act.job).then_some(&act.job);
+        let team = || self.run.history().job_record(&act.job)?.team.clone();
+        let job = self.viewer.can_see_job(&act.user, &act.job, team).then_some(&act.job);
         json!({"act": act.aim.verb, "outcome": act.outcome, "time": act.time, "job": job})
     }
 }

@@ -254,7 +254,7 @@ async fn apply_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
 async fn load_plan(run: &Run, id: &str) -> Result<(FirmwareUpdateReport, Params), JobError> {
     let state = run.state();
     let record = image_and_plan_lookup::find_plan_record(run, id)
-        .filter(|plan| run.caller_job_visibility().can_see_job(&plan.user, &plan.job));
+        .filter(|plan| run.caller_job_visibility().can_see(plan));
     let record = record.ok_or_else(|| JobError::Failed(format!("there is no plan {id}")))?;
     let called = run.environment().own_job().and_then(|job| job.record.stages.submitted);
     let age_us = called.zip(record.stages.finished).map(|(called, made)| called.0 - made.0);

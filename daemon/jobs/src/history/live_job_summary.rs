@@ -26,7 +26,7 @@ pub(super) fn describe_live_jobs(
         record.kind != Kind::Read
             && record.mode != Mode::DryRun
             && until.is_none_or(|until| record.stages.submitted <= Some(until))
-            && viewer.can_see_job(&record.user, &record.job)
+            && viewer.can_see(record)
             && is_about(job, about)
     };
     let queues = [

@@ -143,8 +143,8 @@ impl TimelineSource for JobHistoryTimelineSource<'_> {
         self.state.node_joined_at(node)
     }
 
-    fn is_callers_job(&self, user: &str, job: &str) -> bool {
-        self.viewer.owns_job(user, job)
+    fn may_see_job(&self, user: &str, job: &str) -> bool {
+        self.viewer.can_see_job(user, job, || self.run.history().job_record(job)?.team.clone())
     }
 
     fn live_cluster(&self) -> Option<&dyn TimelineLiveStateSource> {

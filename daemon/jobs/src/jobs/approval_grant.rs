@@ -55,8 +55,9 @@ pub(super) fn find_plan<'a>(
     user: &str,
     id: &str,
 ) -> Result<&'a SavedDryRunPlan, RpcError> {
-    let is_visible =
-        |plan: &&SavedDryRunPlan| Visibility::new(state, user, 0).can_see_job(&plan.user, id);
+    let is_visible = |plan: &&SavedDryRunPlan| {
+        Visibility::new(state, user, 0).can_see_job(&plan.user, id, || None)
+    };
     let plan = state.saved_plan(id).filter(is_visible).ok_or_else(|| unknown_plan(id))?;
     match state.is_plan_open(plan) {
         true => Ok(plan),
@@ -71,7 +72,7 @@ pub(super) fn find_plan<'a>(
 pub(super) fn find_record(run: &Run, id: &str) -> Result<Arc<JobRecord>, RpcError> {
     let record = run.history().job_record(id).filter(|record| *record.job == *id);
     record
-        .filter(|it| run.caller_job_visibility().can_see_job(&it.user, id))
+        .filter(|it| run.caller_job_visibility().can_see_job(&it.user, id, || None))
         .ok_or_else(|| unknown_plan(id))
 }
 

@@ -142,7 +142,7 @@ fn approval_list(run: &Run) -> Value {
         let id = plan
             .id
             .as_deref()
-            .filter(|id| state.is_plan_open(plan) && sight.can_see_job(&plan.user, id))?;
+            .filter(|id| state.is_plan_open(plan) && sight.can_see_job(&plan.user, id, || None))?;
         let record = run.history().job_record(id)?;
         Some(json!({
             "plan": id, "user": plan.user, "name": record.name, "reason": record.reason,

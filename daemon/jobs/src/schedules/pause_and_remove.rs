@@ -46,7 +46,7 @@ pub(crate) static REMOVE: Job = Job {
 
 async fn set_paused(run: Run, is_paused: bool) -> Result<Value, JobError> {
     let args = Args::read(run.params());
-    let at = accessible_schedule_path(&run)?;
+    let at = accessible_schedule_path(&run, is_paused && !args.take_over)?;
     run.set_config(&at.child("paused"), json!(is_paused))?;
     if args.take_over {
         schedule_config::give_to_caller(&run, &at)?;
@@ -55,6 +55,6 @@ async fn set_paused(run: Run, is_paused: bool) -> Result<Value, JobError> {
 }
 
 async fn schedule_remove(run: Run) -> Result<Value, JobError> {
-    run.remove_config(&accessible_schedule_path(&run)?)?;
+    run.remove_config(&accessible_schedule_path(&run, false)?)?;
     Ok(Value::Null)
 }

@@ -7,12 +7,14 @@ use serde_json::json;
 use tiebeam_core::access::user_name_reuse::account_creation_revision;
 use tiebeam_core::config::path::path;
 
+use tiebeam_core::job::declaration::Caller;
 use tiebeam_core::job::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::job::deferred::START_WINDOW_S;
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::schedules::SECTION;
 use tiebeam_core::{ConfigPath, State, feature_level};
 use tiebeam_proto::RpcError;
+use tiebeam_proto::record::Team;
 
 /// The key in a schedule's config entry under which the job's secret parameters are stored, as one
 /// encrypted map.
@@ -103,7 +105,25 @@ impl ScheduleConfig {
         self.user == user && self.owner_account_exists(state)
     }
 
-    /// Whether the user may see and change the schedule.
+    /// The team that would share a run of the schedule now.
+    pub(super) fn team(&self, run: &Run) -> Option<Team> {
+        let state = run.state();
+        let job = crate::find_available_job(&state, &self.job)
+            .filter(|_| self.owner_account_exists(&state))?;
+        let owner = Caller { user: &self.user, ..run.caller_and_time() };
+        let params = self.params_without_secrets();
+        let needs = crate::rights_with_permit_scope(&state, owner, &job.declaration, &params);
+        crate::team_of(&state, owner, &job.declaration, &needs)
+    }
+
+    pub(super) fn is_visible_to_caller(&self, run: &Run) -> bool {
+        let viewer = run.caller_job_visibility();
+        viewer.sees_all
+            || self.is_owned_by(&run.state(), run.caller())
+            || !viewer.teams.is_empty() && viewer.is_member_of(self.team(run).as_ref())
+    }
+
+    /// Whether the user may change the schedule.
     pub(super) fn is_accessible_to(&self, state: &State, user: &str) -> bool {
         self.is_owned_by(state, user) || state.can_cancel_any_job(user)
     }
@@ -126,15 +146,22 @@ pub(super) fn name_param(params: &Params) -> &str {
 }
 
 /// Returns the config path of the schedule in the parameter `name`. A schedule that the caller may
-/// not access gives the same error as a missing one.
-pub(super) fn accessible_schedule_path(run: &Run) -> Result<ConfigPath, JobError> {
+/// not see gives the same error as a missing one. Its team may only pause it.
+pub(super) fn accessible_schedule_path(run: &Run, is_pause: bool) -> Result<ConfigPath, JobError> {
     let state = run.state();
     let name = name_param(run.params());
     let mut schedules = all_schedules(&state);
-    schedules.retain(|(_, schedule)| schedule.is_accessible_to(&state, run.caller()));
-    let names = schedules.iter().map(|(name, _)| name.as_str());
-    if !names.clone().any(|known| known == name) {
+    schedules.retain(|(_, schedule)| schedule.is_visible_to_caller(run));
+    let Some((_, schedule)) = schedules.iter().find(|(known, _)| known == name) else {
+        let names = schedules.iter().map(|(name, _)| name.as_str());
         return Err(RpcError::no_such(NAME.name, "schedule", name, names).into());
+    };
+    let may_pause = || run.caller_job_visibility().manages(schedule.team(run).as_ref());
+    if !(schedule.is_accessible_to(&state, run.caller()) || is_pause && may_pause()) {
+        let user = &schedule.user;
+        return Err(JobError::Declined(format!(
+            "the schedule {name} belongs to {user}, so ask them or an administrator"
+        )));
     }
     let at = path(&[SECTION, name]);
     run.depend_on(&at);

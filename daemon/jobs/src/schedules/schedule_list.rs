@@ -28,7 +28,7 @@ pub(crate) static JOB: Job = Job {
 async fn schedule_list(run: Run) -> Result<Value, JobError> {
     let state = run.state();
     let mut visible = all_schedules(&state);
-    visible.retain(|(_, schedule)| schedule.is_accessible_to(&state, run.caller()));
+    visible.retain(|(_, schedule)| schedule.is_visible_to_caller(&run));
     let mut paused = Vec::from_iter(visible.iter().map(|(name, _)| name.as_str()));
     paused.retain(|name| state.recovery.paused_schedules.contains(*name));
     if !paused.is_empty() {

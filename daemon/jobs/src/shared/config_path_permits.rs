@@ -29,18 +29,17 @@ pub(crate) const MARK_SECRETS: &str = "config_schema_set/secrets";
 pub(crate) const SERVERS: &str = "template_servers";
 /// The entries of `may` for paths that are not among [`JOBS`].
 pub(crate) const TEAM_JOBS: [&str; 2] = [MARK_SECRETS, SERVERS];
-/// These jobs show the whole definition, so their permit must have all of `app`.
-pub(crate) const DEFINITION_JOBS: [&str; 2] = ["cluster_export", "cluster_diff"];
+pub(crate) const DEFINITION_JOBS: [&str; 3] = ["cluster_export", "cluster_diff", "cluster_apply"];
 /// The config jobs for which a permit (delegated right) cannot be checked at submission, because
 /// they have no parameter `path`. Their job functions restrict themselves to the paths that the
 /// caller's permits cover.
 const JOBS_WITHOUT_PATH: [&str; 2] = ["config_diff", "config_undo"];
 
-fn paths_of_permit(permit: &Permit) -> impl Iterator<Item = ConfigPath> {
+pub(crate) fn paths_of_permit(permit: &Permit) -> impl Iterator<Item = ConfigPath> {
     permit.paths.iter().map(|path| ConfigPath::from_unchecked(path))
 }
 
-fn caller_permits_for_job<'a>(
+pub(crate) fn caller_permits_for_job<'a>(
     job: &'a str,
     state: &'a State,
     caller: Caller<'a>,
@@ -131,7 +130,7 @@ pub(crate) fn check_size_of_marks(
 }
 
 /// Tells a caller who was denied a job on values what their permits allow instead.
-pub fn denial_hint(job: &str, state: &State, caller: Caller<'_>) -> Option<String> {
+pub(super) fn denial_hint(job: &str, state: &State, caller: Caller<'_>) -> Option<String> {
     let rule = match job {
         change_paths::JOB => Some(
             "one permit must allow config_set for all paths of `set`, config_delete for `delete`, \

@@ -93,6 +93,12 @@ impl Run {
 /// Tells an approver what a new permit exempts.
 pub(crate) fn describe(permit: &Permit) -> String {
     let place = match permit.paths.is_empty() {
+        true if permit.devices.is_empty() && permit.r#where.is_empty() => {
+            "with any parameters".to_owned()
+        }
+        true if permit.devices.is_empty() => {
+            format!("with {}", super::plugin_permits::describe_limits(permit))
+        }
         true => format!("on the devices {}", permit.devices.join(", ")),
         false => format!("at and below {}", permit.paths.join(", ")),
     };

@@ -6,13 +6,11 @@ use crate::framework::error::list_some;
 use crate::framework::params::params;
 use crate::schedules::schedule_config::{ScheduleConfig, all_schedules, give_to_caller};
 use crate::{JobError, Run};
-use std::collections::BTreeSet;
 use tiebeam_core::access::api_tokens::ApiToken;
 use tiebeam_core::access::permits::{ISSUERS, Permit};
 use tiebeam_core::access::user_name_reuse::account_creation_revision;
 use tiebeam_core::config::path::path;
 use tiebeam_core::job::declaration::{Caller, Param, ParamType};
-use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_core::{State, feature_level, schedules};
 use tiebeam_devices::hold::Hold;
 use tiebeam_proto::RpcError;
@@ -22,8 +20,7 @@ const NAMED_MAX: usize = 100;
 pub(crate) const TAKE_OVER: Param = Param::optional(
     "take_over",
     ParamType::Bool,
-    "become the issuer of the user's permits and the owner of the user's schedules, which then \
-     run with your rights (default: false)",
+    "become the owner of the user's schedules, which then run with your rights (default: false)",
 );
 
 params! { struct SharedArgs {
@@ -39,7 +36,9 @@ fn permits_for_others(run: &Run, issuer: &str) -> Vec<(u64, Permit)> {
 
 fn describe_permit((id, permit): &(u64, Permit)) -> String {
     let objects = [&permit.paths[..], &permit.devices].concat();
-    format!("{id} for {} ({} on {})", permit.to, permit.may.join(" "), list_some(&objects, 3))
+    let place =
+        if objects.is_empty() { String::new() } else { format!(" on {}", list_some(&objects, 3)) };
+    format!("{id} for {} ({}{place})", permit.to, permit.may.join(" "))
 }
 
 fn warn(run: &Run, what: String, items: impl IntoIterator<Item = String>, remedy: &str) {
@@ -55,16 +54,11 @@ pub(crate) fn take_over(run: &Run, user: &str) -> Result<(), JobError> {
     if !SharedArgs::read(run.params()).take_over {
         return Ok(());
     }
-    if state.feature_level < feature_level::SITE_SAFETY {
+    if state.feature_level < feature_level::TEAMS && !permits_for_others(run, user).is_empty() {
         return Err(RpcError::not_in_this_version(TAKE_OVER.name).into());
     }
     if user == run.caller() {
         return Err(RpcError::invalid(TAKE_OVER.name, "another administrator must do that").into());
-    }
-    let permits = permits_for_others(run, user);
-    for (id, _) in &permits {
-        let by = run.caller().to_owned();
-        run.add_state_write(PlannedStateWrite::PermitTakeOver { id: *id, by });
     }
     run.depend_on(&path(&[schedules::SECTION]));
     let mut owned = all_schedules(&state);
@@ -78,7 +72,6 @@ pub(crate) fn take_over(run: &Run, user: &str) -> Result<(), JobError> {
             run.set_config(&at.child("paused"), true.into())?;
         }
     }
-    warn(run, "you take over these permits".into(), permits.iter().map(describe_permit), "");
     let owned = owned.into_iter().map(|(name, it)| format!("{name} ({})", it.job));
     let remedy = ". They are paused, because you have more rights: read them, and resume them";
     warn(run, "you take over these schedules".into(), owned, if pauses { remedy } else { "" });
@@ -101,20 +94,8 @@ fn declined_deferred_jobs(before: &State, after: &State, user: &str) -> Vec<Stri
     deferred.filter(|it| *it.user == *user).map(|it| it.job.to_string()).collect()
 }
 
-/// Whether the job issues a permit with the same rights, as a definition does.
-fn is_issued_anew(run: &Run, old: &Permit) -> bool {
-    let rights = |it: &Permit| {
-        let lists = [&it.may, &it.paths, &it.devices].map(|list| BTreeSet::from_iter(list.clone()));
-        (it.to.clone(), lists, it.reveal, it.free)
-    };
-    run.has_write(|write| match write {
-        PlannedStateWrite::Permit { permit, .. } => rights(permit) == rights(old),
-        _ => false,
-    })
-}
-
 /// The user's schedules and deferred jobs that cannot run after the job's changes, and the permits
-/// that these end.
+/// that a former administrator has issued.
 pub(crate) fn what_stops(run: &Run, user: &str) -> Stopped {
     let after = with_config(&run.state(), run.config());
     let mut schedules = all_schedules(&after);
@@ -158,12 +139,14 @@ fn warn_of_user(run: &Run, after: &State, user: &str) {
         let held = devices_held_by(&before, user);
         warn(run, format!("{user} still holds these devices"), held, ". See device_release");
     }
-    if (is_locked_out || is_demoted) && !SharedArgs::read(run.params()).take_over {
-        let what = format!("{user} has issued these permits, which end for good");
-        let remedy = ". `take_over: true` of user_modify or user_delete prevents that";
-        let mut permits = permits_for_others(run, user);
-        permits.retain(|(_, permit)| !is_issued_anew(run, permit));
-        warn(run, what, permits.iter().map(describe_permit), remedy);
+    if is_locked_out || is_demoted {
+        let permits = permits_for_others(run, user);
+        let (fate, remedy) = match permits.iter().all(|(_, it)| after.keeps_permit(it)) {
+            true => ("still work", format!(". `tiebeam permit revoke --by {user}` ends them")),
+            false => ("end for good", ". They would stay after the upgrade of all nodes".into()),
+        };
+        let what = format!("{user} has issued these permits, which {fate}");
+        warn(run, what, permits.iter().map(describe_permit), &remedy);
     }
     let deferred = declined_deferred_jobs(&before, after, user);
     warn(run, format!("these deferred jobs of {user} will be declined"), deferred, "");

@@ -306,12 +306,22 @@ pub fn stopped_work(state: &State) -> Vec<String> {
             let remedy = "Keep each by schedule_resume with `take_over: true`, or remove it";
             parts.push(format!("These schedules are declined: {}. {remedy}", schedules.join(", ")));
         }
-        if !user.stopped.permits.is_empty() {
-            let remedy = "Issue them again if needed. user_modify or user_delete clears this";
-            parts.push(format!(
-                "These permits have ended: {}. {remedy}",
-                user.stopped.permits.join(", ")
-            ));
+        let is_there = |text: &&String| {
+            let id = text.split(' ').next().and_then(|id| id.parse::<u64>().ok());
+            id.is_some_and(|id| state.permits.issued.contains_key(&id))
+        };
+        let (kept, ended): (Vec<_>, Vec<_>) = user.stopped.permits.iter().partition(is_there);
+        for (permits, fate, remedy) in [
+            (kept, "still work", "Revoke those that you do not want"),
+            (ended, "have ended", "Issue them again if needed"),
+        ] {
+            if !permits.is_empty() {
+                let permits = Vec::from_iter(permits.into_iter().cloned()).join(", ");
+                parts.push(format!(
+                    "These permits {fate}: {permits}. {remedy}. user_modify or user_delete \
+                     clears this"
+                ));
+            }
         }
         if !user.stopped.jobs.is_empty() {
             let remedy = "Call them again if needed. user_modify or user_delete clears this";

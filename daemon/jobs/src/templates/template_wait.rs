@@ -133,7 +133,7 @@ fn end_of_rollout(state: &State, name: &str, revision: u64, is_removal: bool) ->
 
 fn visible_record(run: &Run, job: &str) -> Option<Arc<JobRecord>> {
     let record = run.history().job_record(job)?;
-    run.caller_job_visibility().can_see_job(&record.user, job).then_some(record)
+    run.caller_job_visibility().can_see(&record).then_some(record)
 }
 
 fn warn_of_rollout(run: &Run, name: &str, job: Option<&str>, is_old: bool) {

@@ -198,6 +198,7 @@ fn right_check_applies_the_same_rules_as_a_real_call() {
     ask("admin", json!({"job": "nonsense"})).assert_outcome(Failed, "no job of that name");
     let expected = RequiredJobRights {
         bucket: None,
+        team: None,
         scope: None,
         users: vec!["root".into()],
         self_user: Some("alice".into()),

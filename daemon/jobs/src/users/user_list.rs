@@ -11,6 +11,7 @@ pub(crate) static JOB: Job = Job {
         summary: "List the users",
         description: "Returns one entry per user, by name: `{name, id, group, additional_groups, \
                       login_enabled, authorized_keys, has_password}`.",
+        groups: &["root", "exaadm", "auditor"],
         ..Declaration::READ
     },
     run: |run| Box::pin(user_list(run)),

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tiebeam_core::config::sections::DEFINITIONS;
 use tiebeam_core::membership::RaftId;
 use tiebeam_core::unconfirmed_changes::{UNCONFIRMED_MAX, UnconfirmedChange};
 use tiebeam_core::{ConfigPath, State, feature_level};
@@ -126,7 +127,8 @@ pub(super) async fn run_news(engine: Arc<Engine>) {
 /// A report is only a claim. So it reverts no change of which its user may not know, and brings
 /// back no secret, which may have been replaced because it had leaked.
 fn is_reverted_by(engine: &Engine, state: &State, change: &UnconfirmedChange, by: &Server) -> bool {
-    let paths = Vec::from_iter(change.paths.iter().map(|it| ConfigPath::from_unchecked(&it.path)));
+    let paths = change.paths.iter().map(|it| ConfigPath::from_unchecked(&it.path));
+    let paths = Vec::from_iter(paths.filter(|at| at.section() != DEFINITIONS));
     let has_worked = || {
         let record = engine.job_record(&change.job).ok().flatten();
         record.is_some_and(|(it, _)| it.result.result_revision <= by.watcher.report.good_revision)

@@ -107,6 +107,7 @@ pub(super) fn select_for_user(
         tiebeam_jobs::shared::wildcards::refuse(&state.config, "path", path)?;
     }
     request.filter.first_own_job = viewer.first_job;
+    request.filter.teams = viewer.teams;
     request.filter.device = request.filter.device.map(|name| canonical_device_name(&state, name));
     if let Some(parent_id) = &request.filter.parent {
         // The history has no index by parent job, so narrow the search by user and time instead. A
@@ -198,6 +199,11 @@ fn live_job_summaries(
             && request.filter.stage.is_none_or(|stage| stage == job.stage)
             && visible_to.is_none_or(|user| {
                 user == &*job.record.user && job.sequence >= request.filter.first_own_job
+                    || job
+                        .record
+                        .team
+                        .as_ref()
+                        .is_some_and(|it| request.filter.teams.contains(&it.id))
             })
             && matches_filter(&job.record, request)
     });

@@ -451,7 +451,9 @@ async fn job_cancel(
     let state = engine.applied.state();
     let user = caller_name(&call);
     // An auditor may read every job's record, but may not cancel other users' jobs.
-    let may_cancel = engine.job_visibility_for_user(user).owns_job(&record.user, &record.job)
+    let viewer = engine.job_visibility_for_user(user);
+    let may_cancel = viewer.owns_job(&record.user, &record.job)
+        || viewer.manages(record.team.as_ref())
         || state.can_cancel_any_job(user);
     if !may_cancel {
         engine.auth.audit_denial(
@@ -462,7 +464,7 @@ async fn job_cancel(
         );
         return Err(RpcError::new(
             ErrorCode::Forbidden,
-            "only its user, root and exaadm may cancel a job",
+            "only its user, the team whose permit allowed it, root and exaadm may cancel a job",
         ));
     }
     let Some((_, sequence)) = parse_job_id(id).filter(|_| !ended) else {

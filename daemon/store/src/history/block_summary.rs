@@ -5,9 +5,13 @@
 //! unsealed block is in the hot index. A sealed segment's index file has one summary for about
 //! every 512 records. This module does no I/O, and decoding invalid bytes returns `None`.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use tiebeam_history::index_fields::{HistoryRecordIndexFields, HistoryRecordType, JobId};
 use tiebeam_proto::{Kind, Outcome};
+
+/// The dictionary of users has an entry for each pair of a user and a team. No name has this.
+const TEAM_SEPARATOR: char = '\0';
 
 /// Appends an unsigned integer as a varint: 7 bits per byte, least significant group first.
 pub(super) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
@@ -74,7 +78,7 @@ pub(super) struct HistoryBlockSummary<'a> {
     /// The earliest and the latest end time among the records, in microseconds since 1970.
     pub(super) times: (i64, i64),
     pub(super) names: Vec<&'a str>,
-    pub(super) users: Vec<&'a str>,
+    pub(super) users: Vec<(&'a str, &'a str)>,
     pub(super) nodes: Vec<Vec<u32>>,
     rows: &'a [u8],
 }
@@ -105,7 +109,7 @@ pub(super) fn encode_summary<'a>(
 ) -> Vec<u8> {
     let count = facts.len() as u64;
     let mut names = DictionaryEncoder::<&str>::new();
-    let mut users = DictionaryEncoder::<&str>::new();
+    let mut users = DictionaryEncoder::<Cow<'_, str>>::new();
     let mut nodes = DictionaryEncoder::<&[u32]>::new();
     let mut rows = Vec::new();
     let mut times = (i64::MAX, i64::MIN);
@@ -121,7 +125,11 @@ pub(super) fn encode_summary<'a>(
             sequence = id.sequence as i64;
         }
         put_varint(&mut rows, names.intern(&fact.job_or_event_name()));
-        put_varint(&mut rows, users.intern(&fact.user.as_str()));
+        let user = match fact.team.as_str() {
+            "" => Cow::from(&fact.user),
+            team => format!("{}{TEAM_SEPARATOR}{team}", fact.user).into(),
+        };
+        put_varint(&mut rows, users.intern(&user));
         put_varint(&mut rows, nodes.intern(&fact.nodes.as_slice()));
         put_zigzag_varint(&mut rows, fact.begun.wrapping_sub(before));
         put_zigzag_varint(&mut rows, ended.wrapping_sub(fact.begun));
@@ -134,9 +142,9 @@ pub(super) fn encode_summary<'a>(
     put_varint(&mut out, count);
     put_zigzag_varint(&mut out, times.0);
     put_zigzag_varint(&mut out, times.1);
-    for codes in [&names, &users] {
-        put_varint(&mut out, codes.1.len() as u64);
-        codes.1.iter().for_each(|text| put_length_prefixed(&mut out, text.as_bytes()));
+    for texts in [names.1, users.1.iter().map(|user| &**user).collect()] {
+        put_varint(&mut out, texts.len() as u64);
+        texts.iter().for_each(|text| put_length_prefixed(&mut out, text.as_bytes()));
     }
     put_varint(&mut out, nodes.1.len() as u64);
     for set in &nodes.1 {
@@ -158,7 +166,9 @@ impl<'a> HistoryBlockSummary<'a> {
             std::str::from_utf8(reader.read_length_prefixed()?).ok()
         };
         let names = reader.read_list(text)?;
-        let users = reader.read_list(text)?;
+        let users = reader.read_list(|reader| {
+            text(reader).map(|user| user.split_once(TEAM_SEPARATOR).unwrap_or((user, "")))
+        })?;
         let node = |reader: &mut VarintReader<'a>| u32::try_from(reader.read_varint()?).ok();
         let nodes = reader.read_list(|reader| reader.read_list(node))?;
         Some(HistoryBlockSummary { first, count, times, names, users, nodes, rows: reader.0 })
@@ -188,7 +198,7 @@ impl<'a> HistoryBlockSummary<'a> {
         }
         let text = |texts: &[&str], code: u64| Some((*texts.get(code as usize)?).to_owned());
         let name = text(&self.names, reader.read_varint()?)?;
-        let user = text(&self.users, reader.read_varint()?)?;
+        let (user, team) = self.users.get(reader.read_varint()? as usize)?;
         let nodes = self.nodes.get(reader.read_varint()? as usize)?.clone();
         *before = before.wrapping_add(reader.read_zigzag_varint()?);
         let ended = before.wrapping_add(reader.read_zigzag_varint()?);
@@ -220,7 +230,8 @@ impl<'a> HistoryBlockSummary<'a> {
             committed: flags & 0x80 != 0,
             begun: *before,
             name,
-            user,
+            user: (*user).to_owned(),
+            team: (*team).to_owned(),
             nodes,
             ended,
             revision,
@@ -295,7 +306,7 @@ mod tests {
         let bytes = encode_summary(40, facts.iter());
         let summary = HistoryBlockSummary::parse_header(&bytes).unwrap();
         assert_eq!((summary.first, summary.count), (40, 10));
-        assert_eq!(summary.users, ["admin", ""]);
+        assert_eq!(summary.users, [("admin", ""), ("", "")]);
         assert_eq!(summary.decode_rows().unwrap(), facts);
     }
 

@@ -263,8 +263,9 @@ fn search_sealed_segment(
             .flat_map(|word| lookup_posting_list(&terms, &encode_term(b'e', word.as_bytes())));
         wanted = Some(BTreeSet::from_iter(matching).into_iter().collect());
     }
-    for term in &filter_terms {
-        let matching = lookup_posting_list(&terms, term);
+    for choices in &filter_terms {
+        let matching = choices.iter().flat_map(|term| lookup_posting_list(&terms, term));
+        let matching = Vec::from_iter(BTreeSet::from_iter(matching));
         wanted = Some(match wanted {
             None => matching,
             Some(before) => {

@@ -12,7 +12,8 @@ pub(super) fn may_match_block(
     summary: &HistoryBlockSummary<'_>,
     visible_to: Option<&str>,
 ) -> bool {
-    let user = |user: &str| summary.users.contains(&user);
+    let user = |user: &str| summary.users.iter().any(|(own, _)| *own == user);
+    let has_team = |team: &String| summary.users.iter().any(|(_, own)| own == team);
     let has_events = match filter.subjects {
         HistoryRecordTypeFilter::Events(words) => {
             summary.names.iter().any(|word| may_match_event_name(words, word))
@@ -24,18 +25,26 @@ pub(super) fn may_match_block(
         && filter.name.as_ref().is_none_or(|name| summary.names.contains(&name.as_str()))
         && filter.user.as_ref().is_none_or(|name| user(name))
         && (filter.device.is_none() || summary.names.iter().any(|n| is_device_job(n)))
-        && visible_to.is_none_or(user)
+        && (visible_to.is_none_or(user) || filter.teams.iter().any(has_team))
         && filter.node.is_none_or(|node| summary.nodes.iter().any(|set| set.contains(&node)))
 }
 
+/// A match has one term of each list.
 pub(super) fn required_index_terms(
     filter: &HistoryFilter,
     visible_to: Option<&str>,
-) -> Vec<Vec<u8>> {
+) -> Vec<Vec<Vec<u8>>> {
     let text = |field: u8, text: Option<&str>| text.map(|text| encode_term(field, text.as_bytes()));
     let node = filter.node.map(|node| encode_term(b'd', &node.to_be_bytes()));
     let outcome = text(b'o', filter.outcome.map(Outcome::name));
     let name = text(b'n', filter.name.as_deref());
     let user = text(b'u', filter.user.as_deref());
-    [node, name, user, text(b'u', visible_to), outcome].into_iter().flatten().collect()
+    let teams = filter.teams.iter().map(|team| encode_term(b't', team.as_bytes()));
+    let visible = text(b'u', visible_to).map(|own| teams.chain([own]).collect());
+    [node, name, user, outcome]
+        .into_iter()
+        .flatten()
+        .map(|term| vec![term])
+        .chain(visible)
+        .collect()
 }

@@ -200,7 +200,7 @@ pub static PERMIT: Kind = Kind {
             || record.permit.as_deref() == Some(id)
             || record.applied_permits().any(|(_, it)| name_in(&it["permit"]).as_deref() == Some(id))
     },
-    uses: |permit| accounts(permit, &["by", "to"]),
+    uses: |permit| accounts(permit, &["to"]),
     ..kind("permit", "")
 };
 

@@ -105,7 +105,7 @@ impl TimelineQuery<'_> {
         let job = record.user.as_deref().zip(record.job.as_deref());
         let database = self.visible_database.as_deref();
         self.sees_all
-            || job.is_some_and(|(user, job)| self.source.is_callers_job(user, job))
+            || job.is_some_and(|(user, job)| self.source.may_see_job(user, job))
             || database.is_some_and(|name| is_event_of_database(record, name))
     }
 

@@ -171,7 +171,7 @@ pub trait TimelineSource {
 
     /// Whether the job with id `job`, which `user` submitted, belongs to the caller's account.
     /// Comparing user names is not enough, because a deleted account may have had the same name.
-    fn is_callers_job(&self, user: &str, job: &str) -> bool;
+    fn may_see_job(&self, user: &str, job: &str) -> bool;
 
     /// The current state of the running cluster. Returns `None` if the source is a support bundle.
     fn live_cluster(&self) -> Option<&dyn TimelineLiveStateSource>;

@@ -127,8 +127,8 @@ impl Answer<'_> {
         Ok(())
     }
 
-    /// A token ends with its user's login, and a permit also when its issuer loses a group. Only
-    /// the first such loss has ended it, and only if it had not expired by then.
+    /// A token ends with its user's login, and a permit also when a holder who has issued it loses
+    /// a group. Only the first such loss has ended it, and only if it had not expired by then.
     fn lost_rights(&mut self, grant: &Subject, creation: &Record) -> Result<(), TimelineError> {
         let question = self.question;
         let issuer = creation.output["by"].as_str().map(|name| format!("users/{name}"));

@@ -7,8 +7,8 @@
 //!
 //! A case reboots machines from `quirks`, disturbs the job, and repeats it while it fails. Every
 //! fourth case is one rollout from `bystanders` instead. That module and `promises` have the
-//! checks, which apply to all cases. `fleet` has further cases, for the default limits and for machines
-//! that a person has put aside.
+//! checks, which apply to all cases. `fleet` has further cases, for the default limits and for
+//! machines that a person has put aside.
 //!
 //! `TIEBEAM_MACHINES_FACTOR` multiplies the number of cases.
 

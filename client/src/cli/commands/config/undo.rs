@@ -102,7 +102,34 @@ fn fetch_last_revision(session: &mut CliSession, is_unseen: bool) -> Result<u64,
     Ok(revision)
 }
 
+/// A holder's log also lists the changes of jobs that the holder may not see.
+fn find_in_log(session: &mut CliSession, job: &str) -> Result<Option<u64>, CliError> {
+    let number = |id: &str| id.split_once('.').and_then(|(_, it)| it.parse::<u64>().ok());
+    for path in permitted_paths(session)? {
+        let mut params = params_without_nulls([("path", path), ("limit", json!(1000))]);
+        loop {
+            let log =
+                super::run_job(session, "config_log", params.clone(), &StartOptions::volatile())?;
+            let log = log.result_output.unwrap_or_default();
+            let rows = log.as_array().map_or(&[][..], Vec::as_slice);
+            if let Some(row) = rows.iter().find(|row| row["job"] == job) {
+                return Ok(row["revision"].as_u64());
+            }
+            let is_later = |row: &&Value| row["job"].as_str().and_then(number) > number(job);
+            let Some(oldest) = rows.last().filter(is_later) else { break };
+            params["before"] = oldest["revision"].clone();
+        }
+    }
+    Ok(None)
+}
+
 fn fetch_job_revision(session: &mut CliSession, job: &str) -> Result<u64, CliError> {
-    let revision = session.client()?.result(job)?.result_revision;
+    let revision = match session.client()?.result(job) {
+        Ok(result) => result.result_revision,
+        Err(error) if error.code() == Some(crate::ErrorCode::UnknownJobId) => {
+            Some(find_in_log(session, job)?.ok_or(error)?)
+        }
+        Err(error) => return Err(error.into()),
+    };
     revision.ok_or_else(|| CliError::usage(format!("job {job} did not change the configuration")))
 }

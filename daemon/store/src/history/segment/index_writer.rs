@@ -278,15 +278,15 @@ fn search_terms(fields: &HistoryRecordIndexFields) -> impl Iterator<Item = Vec<u
     let outcome = fields.outcome.map(|outcome| encode_term(b'o', outcome.name().as_bytes()));
     let nodes = fields.nodes.iter().map(|node| encode_term(b'd', &node.to_be_bytes()));
     let texts = [text(b'n', &fields.name), text(b'u', &fields.user), text(b'e', &fields.event)];
-    texts.into_iter().flatten().chain(outcome).chain(nodes)
+    texts.into_iter().flatten().chain(text(b't', &fields.team)).chain(outcome).chain(nodes)
 }
 
 /// A search term that only marks an index file as having event names among its terms. Index files
 /// of older daemon versions lack the marker, so a search cannot use them to look up events by name.
 pub(in crate::history) const HAS_EVENT_TERMS: &[u8] = b"e";
 
-/// Encodes a search term. `field` is `n` for name, `u` for user, `d` for node, `o` for outcome or
-/// `e` for event.
+/// Encodes a search term. `field` is `n` for name, `u` for user, `t` for team, `d` for node, `o`
+/// for outcome or `e` for event.
 pub(in crate::history) fn encode_term(field: u8, value: &[u8]) -> Vec<u8> {
     let mut term = Vec::with_capacity(1 + value.len());
     term.push(field);

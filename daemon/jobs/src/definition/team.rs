@@ -1,0 +1,133 @@
+//! A definition within a permit: values and schemas below the permit's paths, under a name that no
+//! administrator uses.
+//!
+//! `definitions/NAME/team` marks such a name. It lists the schemas that the team has made, each
+//! with a hash of its rules, so that a mark which somebody adds does not take one away.
+
+use super::document::{Definition, Section};
+use super::ownership::short_hash;
+use crate::shared::config_path_permits::{caller_permits_for_job, paths_of_permit};
+use crate::shared::secret_marks::{self, Removal, rules, stored_at, with_marks};
+use crate::{JobError, Run};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use tiebeam_core::access::permits::Permit;
+use tiebeam_core::config::sections::DEFINITIONS;
+use tiebeam_core::device_action_state::PermitsCoveringJob;
+use tiebeam_core::job::declaration::{Caller, Params};
+use tiebeam_core::{ConfigPath, ConfigTree, State};
+
+pub(super) const KEY: &str = "team";
+const SECTIONS: [Section; 2] = [Section::Values, Section::Schemas];
+/// Each name takes room that no `bytes_max` counts.
+const NAMES_MAX: usize = 100;
+
+/// Whether this is a permit to compare whole clusters, and not that of a team.
+pub(super) fn shows_all(permit: &Permit) -> bool {
+    permit.paths.iter().any(|path| path == "app")
+        && permit.may.iter().all(|may| may != "cluster_apply")
+}
+
+fn is_teams_name(config: &ConfigTree, name: &str, paths: &BTreeSet<ConfigPath>) -> bool {
+    let owns_only_within = |section: Section| {
+        let segments = [DEFINITIONS, name, section.name()];
+        let mut entries = config.children(&segments);
+        entries.all(|(path, _)| ConfigPath::from_unchecked(path).is_within(paths))
+    };
+    config.get_by_segments(&[DEFINITIONS, name, KEY]).is_some()
+        && SECTIONS.into_iter().all(owns_only_within)
+}
+
+/// Why the permit does not cover this call of `job`.
+pub(crate) fn obstacles(state: &State, permit: &Permit, job: &str, params: &Params) -> Vec<String> {
+    let mut found = Vec::new();
+    // With `secrets`, a holder could test guesses against the stored secrets.
+    if job == "cluster_diff" && params.contains_key("secrets") {
+        found.push("a diff takes no `secrets`".to_owned());
+    }
+    if shows_all(permit) {
+        return found;
+    }
+    let definition = match Definition::parse(state, params) {
+        Ok(definition) => definition,
+        Err(error) => return vec![error.message],
+    };
+    let paths = BTreeSet::from_iter(paths_of_permit(permit));
+    let names = || state.config.children(&[DEFINITIONS]).map(|(name, _)| name);
+    let is_own = |name: &str| is_teams_name(&state.config, name, &paths);
+    match definition.name {
+        None => found.push("it needs a `name`".to_owned()),
+        // The sections of somebody else's name are not for this caller to learn.
+        Some(name) if names().any(|it| **it == *name) && !is_own(name) => {
+            return vec![format!("an administrator or another team has the name {name}")];
+        }
+        Some(name) if !is_own(name) && names().filter(|it| is_own(it)).count() >= NAMES_MAX => {
+            found.push(format!("your paths have {NAMES_MAX} names already"));
+        }
+        Some(_) => {}
+    }
+    let others = definition.sections.keys().filter(|section| !SECTIONS.contains(section));
+    found.extend(others.map(|it| format!("only an administrator applies `{}`", it.name())));
+    let entries = SECTIONS.into_iter().flat_map(|section| definition.entries(section));
+    let outside = entries.filter(|it| !ConfigPath::from_unchecked(&it.name).is_within(&paths));
+    found.extend(
+        outside.map(|it| format!("{} is not within {}", it.label(), permit.paths.join(", "))),
+    );
+    found
+}
+
+pub(super) fn covering_permits(
+    job: &str,
+    state: &State,
+    caller: Caller<'_>,
+    params: &Params,
+) -> PermitsCoveringJob {
+    let covering = caller_permits_for_job(job, state, caller)
+        .filter(|(_, permit)| obstacles(state, permit, job, params).is_empty());
+    PermitsCoveringJob { permits: covering.map(|(id, _)| *id).collect(), ..Default::default() }
+}
+
+fn schema_entry(config: &ConfigTree, path: &str) -> Value {
+    let stored = stored_at(config, &ConfigPath::from_unchecked(path));
+    json!(format!("{} {path}", short_hash(&rules(stored.as_ref()))))
+}
+
+fn has_made(config: &ConfigTree, name: &str, path: &str) -> bool {
+    let made = config.get_by_segments(&[DEFINITIONS, name, KEY]).map(|it| it.to_redacted_value());
+    made.as_ref()
+        .and_then(Value::as_array)
+        .is_some_and(|it| it.contains(&schema_entry(config, path)))
+}
+
+/// Declines a definition that would weaken what an administrator has set, or unmark a secret.
+pub(super) fn check_schemas(state: &State, definition: &Definition<'_>) -> Result<(), JobError> {
+    let config = &state.config;
+    for entry in definition.entries(Section::Schemas) {
+        let covered = ConfigPath::from_unchecked(&entry.name);
+        let decline = |why: &str| Err(entry.failure(JobError::Declined(why.to_owned())));
+        if stored_at(config, &covered).is_some_and(|it| !secret_marks::has_only_marks(&it))
+            && !has_made(config, definition.name.unwrap_or_default(), &entry.name)
+        {
+            return decline("this definition has not made that schema, so it stays; leave it out");
+        }
+        let with = |removal| with_marks(config, &covered, Some(entry.fields.clone()), removal);
+        if with(Removal::Allowed) != with(Removal::Ignored) {
+            return decline("only an administrator can remove the mark of a secret");
+        }
+    }
+    Ok(())
+}
+
+/// The value of [`KEY`] after the job. `owned` has the schemas that the name has then.
+pub(super) fn made_schemas<'a>(
+    run: &Run,
+    definition: &Definition<'_>,
+    owned: impl Iterator<Item = &'a String>,
+) -> Value {
+    let (before, after) = (run.state(), run.config());
+    let is_made = |path: &&String| {
+        definition.entries(Section::Schemas).iter().any(|entry| entry.name == **path)
+            || has_made(&before.config, definition.name.unwrap_or_default(), path)
+    };
+    owned.filter(is_made).map(|path| schema_entry(&after, path)).collect()
+}
