@@ -136,7 +136,9 @@ impl Provider {
         let find = |name: &str| {
             claim(claims, name).or(claim(info, name)).ok_or_else(|| missing_claim(name))
         };
-        if name_claim == "email" && find("email_verified").is_ok_and(|it| it == false) {
+        // Cognito sends a string, and Entra nothing.
+        let is_unverified = find("email_verified").is_ok_and(|it| it != true && it != "true");
+        if is_unverified && (name_claim == "email" || groups_claim == "email") {
             return Err("the provider has not verified your mail address".to_owned());
         }
         let groups = find(groups_claim).ok();
