@@ -175,6 +175,17 @@ impl Client {
         self.block_on(self.inner.values_or_stale(paths))
     }
 
+    /// See [`crate::Client::follow_values`] and [`crate::ValueStream::next`].
+    pub fn follow_values<T: DeserializeOwned>(
+        &self,
+        paths: &[&str],
+        options: &crate::FollowOptions,
+    ) -> impl Iterator<Item = Result<T, Error>> + use<T> {
+        let mut stream = self.inner.follow_values(paths, options);
+        let runtime = self.runtime.clone();
+        std::iter::repeat_with(move || runtime.block_on(stream.next()))
+    }
+
     /// See [`crate::Client::next_values`].
     pub fn next_values(&self, known: &crate::Values) -> Result<crate::Values, Error> {
         self.block_on(self.inner.next_values(known))

@@ -8,6 +8,9 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
+use tiebeam_proto::canonical;
+use tiebeam_proto::record::has_hidden_secret;
+use tiebeam_proto::rollout::Origin;
 
 pub(crate) const METHOD: &str = "values";
 const UPDATE_ATTEMPTS_MAX: u32 = 100;
@@ -40,6 +43,8 @@ pub struct Values {
     pub(crate) must_wait: bool,
     #[serde(skip)]
     allows_stale: bool,
+    #[serde(skip)]
+    pub(crate) reveals: bool,
 }
 
 /// One path of [`Values`].
@@ -52,6 +57,38 @@ pub struct ValueEntry {
     #[serde(default, deserialize_with = "some_even_if_null")]
     pub value: Option<Value>,
     digest: String,
+    /// The hashes of the secrets that `value` has in clear, by JSON pointer.
+    #[serde(default)]
+    hashes: BTreeMap<String, Value>,
+}
+
+impl ValueEntry {
+    fn masked(&self) -> Option<Value> {
+        let mut value = self.value.clone()?;
+        for (pointer, hash) in &self.hashes {
+            value.pointer_mut(pointer).into_iter().for_each(|place| place.clone_from(hash));
+        }
+        Some(value)
+    }
+}
+
+/// The value at each path. `None` if there is nothing.
+pub(crate) type ByPath = BTreeMap<String, Option<Value>>;
+
+/// Values that are ready for use.
+pub(crate) struct Reading {
+    /// With hashes in place of secrets.
+    pub masked: ByPath,
+    /// The same values, with the secrets below `app` in clear if they were revealed.
+    pub plain: ByPath,
+    pub origin: Option<Origin>,
+    pub is_cached: bool,
+}
+
+impl Reading {
+    pub fn missing_path(&self) -> Option<&str> {
+        self.masked.iter().find(|(_, value)| value.is_none()).map(|(path, _)| path.as_str())
+    }
 }
 
 fn some_even_if_null<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Value>, D::Error> {
@@ -75,13 +112,46 @@ impl Values {
         value.map_err(type_error::<T>(path))
     }
 
+    pub(crate) fn origin(&self) -> Origin {
+        let Values { incarnation, restored, revision, released, retried, .. } = *self;
+        let digest = self.cluster.as_ref().map(|id| canonical::digest(&json!(id)));
+        let cluster = digest.and_then(|it| it.first_chunk().copied()).map(u64::from_be_bytes);
+        Origin { cluster, incarnation, restored, revision, released, retried }
+    }
+
+    pub(crate) fn masked(&self) -> ByPath {
+        self.paths.iter().map(|(path, entry)| (path.clone(), entry.masked())).collect()
+    }
+
+    pub(crate) fn to_reading(&self) -> Reading {
+        let plain = self.paths.iter().map(|(path, it)| (path.clone(), it.value.clone())).collect();
+        Reading { masked: self.masked(), plain, origin: Some(self.origin()), is_cached: false }
+    }
+
+    /// Whether a secret that could be revealed is there only as its hash.
+    pub(crate) fn hides_secret(&self) -> bool {
+        let revealable = self.paths.iter().filter(|(path, _)| path.starts_with("app"));
+        let mut unopened = revealable.filter(|(_, entry)| entry.hashes.is_empty());
+        unopened.any(|(_, entry)| entry.value.as_ref().is_some_and(has_hidden_secret))
+    }
+
+    /// Forgets the secrets, and asks for none any more.
+    #[cfg(feature = "cli")]
+    pub(crate) fn conceal(&mut self) {
+        self.reveals = false;
+        for entry in self.paths.values_mut() {
+            entry.value = entry.masked();
+            entry.hashes.clear();
+        }
+    }
+
     pub(crate) fn digests(&self) -> BTreeMap<&str, &str> {
         self.paths.iter().map(|(path, entry)| (path.as_str(), entry.digest.as_str())).collect()
     }
 }
 
 impl Client {
-    async fn call_values(&self, query: Value, wait: Duration) -> Result<Values, Error> {
+    pub(crate) async fn call_values(&self, query: Value, wait: Duration) -> Result<Values, Error> {
         let mut nodes_left = self.caller.roster.reader_order().len();
         let answer = loop {
             match self.call_long_poll(METHOD, json!([query, wait.as_secs()]), true, wait).await {
@@ -93,7 +163,11 @@ impl Client {
         };
         let values: Values =
             serde_json::from_value(answer).map_err(type_error::<Values>(METHOD))?;
-        Ok(Values { allows_stale: query["stale"] == true, ..values })
+        Ok(Values {
+            allows_stale: query["stale"] == true,
+            reveals: query["reveal"] == true,
+            ..values
+        })
     }
 
     /// Reads several paths at one revision, which has every change that was acknowledged before.
@@ -137,6 +211,9 @@ impl Client {
         let paths = Vec::from_iter(known.paths.keys());
         let mut query =
             json!({"paths": paths, "known": known.digests(), "stale": known.allows_stale});
+        if known.reveals {
+            query["reveal"] = true.into();
+        }
         if let Some(report) = report {
             query["report"] = report;
         }
@@ -144,6 +221,7 @@ impl Client {
         for (path, entry) in &mut values.paths {
             if let Some(old) = known.paths.get(path).filter(|old| old.digest == entry.digest) {
                 entry.value.clone_from(&old.value);
+                entry.hashes.clone_from(&old.hashes);
             }
         }
         Ok(values)

@@ -275,6 +275,12 @@ pub fn is_hidden_secret(value: &Value) -> bool {
     text.is_some_and(|text| text == "withheld" || text.starts_with("sha256:"))
 }
 
+/// Whether a value is or contains the hash of a secret.
+pub fn has_hidden_secret(value: &Value) -> bool {
+    is_hidden_secret(value)
+        || value.as_object().is_some_and(|it| it.values().any(has_hidden_secret))
+}
+
 /// The operation of one line in a diff.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

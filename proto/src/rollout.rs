@@ -87,6 +87,41 @@ impl TemplateRolloutStepResult {
     }
 }
 
+/// The place of some values in the cluster's history.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Origin {
+    /// A digest of the cluster's id, which a restore keeps. Versions before 0.1.6 have none.
+    pub cluster: Option<u64>,
+    /// The number that each restore or recovery raises.
+    pub incarnation: u32,
+    /// The time of the last restore or recovery.
+    pub restored: Option<crate::time::Time>,
+    /// The revision of the whole configuration.
+    pub revision: u64,
+    /// The revision of this incarnation's last `template_release`.
+    pub released: Option<u64>,
+    /// The revision of the last `template_release` with `retry`.
+    pub retried: Option<u64>,
+}
+
+impl Origin {
+    /// Whether both name their clusters, and those differ.
+    pub fn is_other_cluster_than(&self, other: &Origin) -> bool {
+        self.cluster.zip(other.cluster).is_some_and(|(own, other)| own != other)
+    }
+
+    /// Whether both are of one cluster, since its same restore.
+    pub fn has_incarnation_of(&self, other: &Origin) -> bool {
+        !self.is_other_cluster_than(other)
+            && (self.incarnation, self.restored) == (other.incarnation, other.restored)
+    }
+
+    /// Whether both are of one cluster, and no restore lies between them.
+    pub fn continues(&self, earlier: &Origin) -> bool {
+        self.has_incarnation_of(earlier) && self.revision >= earlier.revision
+    }
+}
+
 /// Names one try of a version of the values. A request for another try makes it a new one.
 pub fn attempt(version: &str, retried: u64) -> String {
     format!("{version}:{retried}")

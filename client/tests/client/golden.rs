@@ -99,6 +99,7 @@ const GOLDEN: &[(&str, Rendering)] = &[
     }),
     ("config-rollback", |s| config::set::render_change_diff(&replies::planned_result(), s)),
     ("config-undo", |s| config::set::render_change_diff(&replies::planned_result(), s)),
+    ("config-promote", |s| config::set::render_change_diff(&replies::planned_result(), s)),
     ("config-move", |s| config::set::render_change_diff(&replies::planned_result(), s)),
     ("config-import", |s| config_diff::render_config_diff(&json!([]), s)),
     ("config-edit", |s| config_diff::render_config_diff(&json!([]), s)),

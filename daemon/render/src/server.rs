@@ -2,6 +2,7 @@
 //! up a value, and when to hold the files after a restore of the cluster.
 
 use serde::{Deserialize, Serialize};
+use tiebeam_proto::rollout::Origin;
 
 const TRIES_MAX: u32 = 2;
 
@@ -14,36 +15,6 @@ pub enum Mode {
     /// failing.
     BeforeStart,
     Watch,
-}
-
-/// The place of some values in the cluster's history.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Origin {
-    /// A digest of the cluster's id, which a restore keeps. Versions before 0.1.6 have none.
-    pub cluster: Option<u64>,
-    pub incarnation: u32,
-    pub restored: Option<tiebeam_proto::time::Time>,
-    pub revision: u64,
-    /// The revision of this incarnation's last `template_release`.
-    pub released: Option<u64>,
-    /// The revision of the last `template_release` with `retry`.
-    pub retried: Option<u64>,
-}
-
-impl Origin {
-    pub fn is_other_cluster_than(&self, other: &Origin) -> bool {
-        self.cluster.zip(other.cluster).is_some_and(|(own, other)| own != other)
-    }
-
-    fn has_incarnation_of(&self, other: &Origin) -> bool {
-        !self.is_other_cluster_than(other)
-            && (self.incarnation, self.restored) == (other.incarnation, other.restored)
-    }
-
-    /// Whether both are of one cluster, and no restore lies between them.
-    pub fn continues(&self, earlier: &Origin) -> bool {
-        self.has_incarnation_of(earlier) && self.revision >= earlier.revision
-    }
 }
 
 #[derive(Default, Serialize, Deserialize)]

@@ -97,6 +97,27 @@ impl Authenticator {
         self.record_access(AccessAuditEventKind::AuditorRead, user, source, Some(job), details);
     }
 
+    /// As [`Self::audit_secret_read`], for a read that its caller audits only once a day. It gets a
+    /// record of its own, however many sources there are.
+    pub async fn audit_daily_secret_read(
+        &self,
+        user: &str,
+        source: &str,
+        path: &str,
+        details: AccessDetails<'_>,
+    ) {
+        let after = self.users.immediate_audit_log_index();
+        let options =
+            audit_event_aggregation::AuditEventAggregationOptions { details, after, is_user: true };
+        let (kind, at) = (AccessAuditEventKind::SecretRead, (self.now_ms(), wall_time()));
+        let mut own = audit_event_aggregation::AuditBuffer::default();
+        match own.add_event(kind, user, source, Some(path), at, options) {
+            Some(record) => self.spool_audit_records(vec![record]),
+            None => self.record_access(kind, user, source, Some(path), details),
+        }
+        self.wait_for_audit_sync().await;
+    }
+
     /// Audits that secrets at this path are about to be returned in clear.
     pub async fn audit_secret_read(
         &self,

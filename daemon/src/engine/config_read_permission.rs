@@ -44,7 +44,7 @@ pub fn first_denial<'a>(
 }
 
 /// Returns the permit that allows the read, if the user needs one.
-fn authorize<'a>(
+pub fn authorize<'a>(
     engine: &Engine,
     state: &'a State,
     user: &str,

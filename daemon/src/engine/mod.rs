@@ -33,6 +33,7 @@ pub mod propose_to_master;
 pub mod proposed_job_locks;
 pub mod record_lookup;
 pub mod replicated_user_directory;
+pub mod secret_reads;
 pub mod server_reports;
 pub mod settings_file;
 pub mod shared_read_index;
@@ -131,7 +132,7 @@ pub struct Engine {
     pub path_watchers: path_watchers::PathWatchers,
     pub value_digests: value_digests::ValueDigests,
     pub server_reports: server_reports::ServerReports,
-    pub turn_calls: turn_calls::TurnCalls,
+    pub secret_reads: secret_reads::SecretReads,
     pub shared_read_index: shared_read_index::SharedReadIndex,
     /// Caches the number of the first job that each account owns. Earlier jobs with the same user
     /// name belong to a deleted account.

@@ -23,6 +23,7 @@ pub struct ServerReports {
     /// The reports that the master needs at once, and a signal for each new one.
     news: Mutex<HashMap<Key, Arc<Watcher>>>,
     pub has_news: Notify,
+    pub turn_calls: super::turn_calls::TurnCalls,
 }
 
 #[derive(Default)]

@@ -1,11 +1,12 @@
 //! The digests and the JSON of watched values at one revision, so that many watchers of a path hash
 //! and encode it once.
 
+use super::secret_reads::Revealed;
 use parking_lot::Mutex;
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::canonical;
 use tiebeam_proto::limits::WATCHERS_MAX;
@@ -26,6 +27,8 @@ pub struct Encoded {
     pub digest: String,
     /// `None` for an absent value.
     pub json: Option<Box<RawValue>>,
+    pub(super) has_secret: OnceLock<bool>,
+    pub(super) revealed: OnceLock<Revealed>,
 }
 
 /// The bytes of which a digest is taken.
@@ -44,7 +47,8 @@ impl Form {
             Form::Canonical => canonical::digest(value.unwrap_or(&Value::Null)),
             Form::Exact => canonical::digest(&json.as_deref().map_or("", RawValue::get).into()),
         };
-        Encoded { digest: canonical::hex(&digest), json }
+        let (has_secret, revealed) = Default::default();
+        Encoded { digest: canonical::hex(&digest), json, has_secret, revealed }
     }
 }
 

@@ -79,6 +79,7 @@ pub fn assemble_node(
     let applied = Arc::new(AppliedStatePublisher::new(stored.recovered.snapshot_state().clone()));
     let (members, parts) = startup.connect_peers(&stored, &applied)?;
     let node = startup.start_node(stored, host, applied, members, parts)?;
+    start_load_and_progress_tracking(&node.engine, node.engine.metrics.jobs_waiting.clone());
     let cleanup = stop_orphaned_commands(node.engine.clone(), commands);
     tokio::spawn(task_supervisor::exit_on_task_panic("command-cleanup", cleanup));
     Ok(node)
@@ -204,7 +205,7 @@ impl DaemonStartupBuilder {
             path_watchers: Default::default(),
             value_digests: Default::default(),
             server_reports: Default::default(),
-            turn_calls: Default::default(),
+            secret_reads: Default::default(),
             shared_read_index: Default::default(),
             first_jobs: Default::default(),
             ca_files: Default::default(),
@@ -220,7 +221,6 @@ impl DaemonStartupBuilder {
             identity,
         });
         members.peer_handler.attach_engine(&engine);
-        start_load_and_progress_tracking(&engine, engine.metrics.jobs_waiting.clone());
         Ok(RunningNodeComponents { engine, replica, history, job_files, raft, alone, peers_end })
     }
 }

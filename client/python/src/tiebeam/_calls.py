@@ -12,11 +12,13 @@ import hashlib
 import json
 import math
 from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, TypedDict
 
 from . import _errors as errors
 from ._events import EventStream
 from ._flow import Flow
+from ._follow import Follower
 from ._history import HistoryCalls
 from ._jsonrpc import Params
 from ._protocol import PAUSE_MAX_S, POLL_S, Call, Pause, Protocol, Resend, Steps
@@ -359,6 +361,7 @@ class Calls(HistoryCalls):
         known: Mapping[str, str] | None = None,
         *,
         stale: bool = False,
+        reveal: bool = False,
         wait_s: float | None = None,
     ) -> Steps[dict[str, Any]]:
         """Reads several paths at one revision. Any node answers, and keeps no record.
@@ -366,11 +369,14 @@ class Calls(HistoryCalls):
         Returns `{revision, stale, paths: {PATH: {revision, digest, value}}}`. An absent path has
         the revision 0 and no `value`. `known` maps paths to digests: the call then waits until one
         differs, or for `wait_s`, and only those that differ have a `value`. With `stale`, a node
-        without a master answers too, unless this client has seen a higher revision.
+        without a master answers too, unless this client has seen a higher revision. With
+        `reveal`, the secrets below `app` are in clear, unless the answer is stale.
         """
         end = None if wait_s is None else self.protocol.now() + wait_s
         names = [paths] if isinstance(paths, str) else list(paths)
         query = {"paths": names, "known": dict(known or {}), "stale": stale}
+        if reveal:
+            query["reveal"] = True
         while True:
             poll_s = 0 if wait_s == 0 or not known else max(1, self._poll_wait_s(end))
             call = Call("values", [query, poll_s], Resend.FREELY, wait_s=poll_s)
@@ -378,6 +384,22 @@ class Calls(HistoryCalls):
             digests = {path: entry["digest"] for path, entry in answer["paths"].items()}
             if digests != query["known"] or (end is not None and self.protocol.now() >= end):
                 return answer
+
+    def follow_values(
+        self, paths: Sequence[str], *, reveal: bool = False, cache: PathText | None = None
+    ) -> Flow[Any]:
+        """Gives the merged values of several paths, and then each change of them.
+
+        All come from one revision. A later path wins, maps merge, and null removes a key. Without
+        `reveal`, a secret is its hash. The file `cache` keeps the values, with their secrets, for
+        a start while the cluster is off.
+
+        A missing path raises at the start. Later it only gives a warning of the logger `tiebeam`,
+        as an outage does. The loss of the login or of its right always raises.
+        """
+        names = [paths] if isinstance(paths, str) else list(paths)
+        file = None if cache is None else Path(cache)
+        return Follower(self.protocol, names, reveal, file).follow()
 
     def config_update(
         self, path: str, function: Callable[[Any], Any], **options: Unpack[ExecOptions]

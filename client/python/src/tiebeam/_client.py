@@ -172,6 +172,7 @@ class _BaseClient:
     config_get = operation(Calls.config_get)
     config_watch = operation(Calls.config_watch)
     values = operation(Calls.values)
+    follow_values = stream(Calls.follow_values)
     config_update = operation(Calls.config_update)
     wait_for_rollouts = operation(Calls.wait_for_rollouts)
     config_set = operation(Calls.config_set)

@@ -8,10 +8,11 @@ use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::output_settings::OutputSettings;
 use crate::cli::output::prompt;
 use crate::cli::session::CliSession;
-use crate::cli::session::{node_address_cache, private_file};
+use crate::cli::session::node_address_cache;
 use crate::connection_target::{
     self, ClientConfigFile, ClientConnectionSettingSources, ClusterConnectionTarget,
 };
+use crate::private_file;
 use crate::{Error, Login, Secret, StartOptions, blocking};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

@@ -3,7 +3,6 @@
 
 mod connect;
 pub mod node_address_cache;
-pub(crate) mod private_file;
 pub mod support_bundle_reader;
 pub mod support_bundle_timeline;
 

@@ -7,9 +7,11 @@ use crate::rpc::dispatch::DispatchContext;
 use http::{HeaderValue, StatusCode};
 use serde_json::{Value, json};
 use tiebeam_proto::phrases::NOTHING_AT;
-use tiebeam_proto::{Params, RpcError};
+use tiebeam_proto::record::{has_hidden_secret, is_hidden_secret};
+use tiebeam_proto::{ErrorCode, Params, RpcError};
 
-pub(super) const FLAGS: [(&str, &str); 2] = [
+pub(super) const FLAGS: [(&str, &str); 3] = [
+    ("reveal", "the secrets in clear, and not their hashes"),
     ("stale", "answer also without a master; the value may then be old"),
     ("raw", "a string without quotes and escapes"),
 ];
@@ -27,10 +29,20 @@ pub(super) async fn get(
     path: &str,
     query: &ParsedApiQueryString,
 ) -> Result<HttpResponse, ApiHttpError> {
-    let is_raw = flag(query, "raw")?;
-    let params = Params::Positional(vec![json!({"paths": [path], "stale": flag(query, "stale")?})]);
-    let read = context.dispatch_rpc_call("values", params).await?;
+    let (is_raw, reveals) = (flag(query, "raw")?, flag(query, "reveal")?);
+    let asked = json!({"paths": [path], "stale": flag(query, "stale")?, "reveal": reveals});
+    let read = context.dispatch_rpc_call("values", Params::Positional(vec![asked])).await?;
     let entry = &read["paths"][path];
+    if entry["hashes"].is_null() {
+        if reveals && read["stale"] == true && has_hidden_secret(&entry["value"]) {
+            let why = "this node has no master, so it reveals no secret";
+            return Err(RpcError::new(ErrorCode::NoMaster, why).hint("call another node").into());
+        }
+        if is_raw && is_hidden_secret(&entry["value"]) {
+            let error = RpcError::invalid("raw", format!("{path} is a secret"));
+            return Err(error.hint("add `reveal`, or leave out `raw` to get its hash").into());
+        }
+    }
     let mut answer = match entry.get("value") {
         Some(Value::String(text)) if is_raw => {
             http_response::text_without_newline(StatusCode::OK, text)

@@ -80,7 +80,8 @@ impl PeerRequest for Grants {
     type Response = Vec<Key>;
 
     async fn serve(self, engine: &Arc<Engine>) -> Result<Vec<Key>, Refusal> {
-        let missed = self.0.into_iter().filter(|turn| !engine.turn_calls.grant(turn));
+        let missed =
+            self.0.into_iter().filter(|turn| !engine.server_reports.turn_calls.grant(turn));
         Ok(missed.map(|(key, _)| key).collect())
     }
 }

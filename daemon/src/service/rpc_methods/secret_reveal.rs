@@ -7,14 +7,14 @@
 use super::caller_name;
 use crate::auth::AccessDetails;
 use crate::engine::Engine;
-use crate::engine::config_read_permission::authorize_config_read;
+use crate::engine::config_read_permission::{authorize, authorize_config_read};
 use crate::engine::config_secrets::decrypt_secrets_in_place;
 use crate::pipeline::submit::format_request_source;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tiebeam_core::config::tree::TreeNode;
 use tiebeam_core::job::call_validation::CallOptions;
-use tiebeam_core::{ConfigPath, feature_level};
-use tiebeam_proto::{ErrorCode, RpcError};
+use tiebeam_core::{ConfigPath, State, feature_level};
+use tiebeam_proto::{ErrorCode, RpcError, canonical};
 use tiebeamd_front::service_trait::RpcCallContext;
 
 fn requests_secret_reveal(job: &str, kwargs: &CallOptions) -> bool {
@@ -66,6 +66,37 @@ fn replace_hashes_with_ciphertexts(shown: &mut Value, current: Option<&TreeNode>
             current.and_then(|node| node.as_map()?.get(name)).map(|it| &**it),
         )
     })
+}
+
+/// Checks the right to the secrets at `path`, by the State that the answer comes from.
+pub(super) fn check_right(
+    engine: &Engine,
+    call: &RpcCallContext,
+    state: &State,
+    path: &ConfigPath,
+) -> Result<(), RpcError> {
+    authorize(engine, state, caller_name(call), path, true).map(drop).map_err(|error| {
+        let details = AccessDetails { path: Some(path.as_str()), ..AccessDetails::of_call(call) };
+        let source = format_request_source(call.source);
+        engine.auth.audit_denial(caller_name(call), &source, "config_get", details);
+        RpcError::new(error.code, format!("{path} has a secret, which you may not reveal"))
+            .field("reveal")
+            .hint("the permit needs `reveal: true`")
+    })
+}
+
+/// Records `secret_read` once a day for each login, address, path and version of its secrets.
+pub(super) async fn record_read(
+    engine: &Engine,
+    call: &RpcCallContext,
+    path: &ConfigPath,
+    version: &[u8],
+) {
+    let (user, source) = (caller_name(call), format_request_source(call.source));
+    let details = AccessDetails::of_call(call);
+    let read = json!([user, details.token, source, path.as_str(), canonical::hex(version)]);
+    let record = engine.auth.audit_daily_secret_read(user, &source, path.as_str(), details);
+    engine.secret_reads.once_a_day(&read, record).await;
 }
 
 pub(super) async fn reveal_secrets(

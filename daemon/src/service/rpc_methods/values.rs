@@ -2,7 +2,7 @@
 
 use super::arguments::RpcArguments;
 use super::value_watch::{Consistency, Reading, Watch};
-use super::{RpcLoginRequirement, RpcMethodDeclaration, caller_name};
+use super::{RpcLoginRequirement, RpcMethodDeclaration, caller_name, secret_reveal};
 use crate::auth::AccessDetails;
 use crate::engine::event_subscriptions::POLL_S;
 use crate::engine::turn_calls::TurnCall;
@@ -35,9 +35,10 @@ pub(super) const VALUES: RpcMethodDeclaration = RpcMethodDeclaration {
     right: RpcLoginRequirement::LoggedIn,
     arguments: &["query", "timeout_s"],
     signatures: &[&["struct", "struct"], &["struct", "struct", "double"]],
-    help: "values({paths, known, stale}[, timeout_s]): the values at several paths, all of one \
-           revision. With `known`, a map from paths to digests, it waits until one differs. With \
-           `stale`, a node without a master answers too",
+    help: "values({paths, known, stale, reveal}[, timeout_s]): the values at several paths, all of \
+           one revision. With `known`, a map from paths to digests, it waits until one differs. \
+           With `stale`, a node without a master answers too. With `reveal`, the secrets below \
+           `app` are in clear, unless the answer is stale",
     run: |engine, call, arguments| Box::pin(values(engine, call, arguments)),
 };
 
@@ -48,17 +49,20 @@ fn invalid(field: &str, text: impl Into<String>) -> RpcError {
 /// Checks the query's form, and returns its paths as the caller has spelt them.
 fn path_names(query: &Value) -> Result<Vec<&str>, RpcError> {
     let members = query.as_object().ok_or_else(|| invalid("query", "give a map with `paths`"))?;
-    if let Some(key) =
-        members.keys().find(|it| !["paths", "known", "stale", "report"].contains(&it.as_str()))
+    if let Some(key) = members
+        .keys()
+        .find(|it| !["paths", "known", "stale", "reveal", "report"].contains(&it.as_str()))
     {
         let key = tiebeam_proto::error::shown(key);
         return Err(invalid(
             &key,
-            format!("there is no `{key}`: give `paths`, `known`, `stale` or `report`"),
+            format!("there is no `{key}`: give `paths`, `known`, `stale`, `reveal` or `report`"),
         ));
     }
-    if !matches!(query["stale"], Value::Null | Value::Bool(_)) {
-        return Err(invalid("stale", "`stale` must be true or false"));
+    for flag in ["stale", "reveal"] {
+        if !matches!(query[flag], Value::Null | Value::Bool(_)) {
+            return Err(invalid(flag, format!("`{flag}` must be true or false")));
+        }
     }
     let list = query["paths"].as_array().filter(|it| (1..=VALUES_PATHS_MAX).contains(&it.len()));
     let names = list.and_then(|it| it.iter().map(Value::as_str).collect::<Option<Vec<_>>>());
@@ -145,6 +149,9 @@ struct Answer<'a> {
 #[derive(Serialize)]
 struct Entry<'a> {
     digest: &'a str,
+    /// The hashes of the secrets that `value` has in clear.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    hashes: Option<&'a RawValue>,
     revision: u64,
     /// Absent if the caller knows the value, or if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -156,6 +163,7 @@ fn answer<'a>(watch: &Watch<'_>, names: &[&'a str], reading: &'a Reading) -> Ans
     let state = &reading.state;
     let entries = watch.paths.iter().zip(&reading.entries).map(|((path, _), entry)| Entry {
         digest: &entry.encoded.digest,
+        hashes: None,
         revision: state.config.revision_at(path).unwrap_or(0),
         value: entry.encoded.json.as_deref().filter(|_| entry.is_changed),
     });
@@ -170,6 +178,29 @@ fn answer<'a>(watch: &Watch<'_>, names: &[&'a str], reading: &'a Reading) -> Ans
         revision: state.revision,
         stale: reading.is_stale,
     }
+}
+
+/// A stale answer reveals nothing, because its node may have missed a revocation.
+async fn reveal<'a>(
+    watch: &Watch<'_>,
+    names: &[&'a str],
+    reading: &'a Reading,
+    answer: &mut Answer<'a>,
+) -> Result<(), RpcError> {
+    let (engine, call, state) = (watch.engine, watch.call, &*reading.state);
+    let all = names.iter().zip(&watch.paths).zip(&reading.entries).filter(|_| !reading.is_stale);
+    let secret = Vec::from_iter(all.filter(|((_, (at, _)), it)| it.encoded.has_secret(state, at)));
+    for ((_, (path, _)), _) in &secret {
+        secret_reveal::check_right(engine, call, state, path)?;
+    }
+    for ((name, (path, _)), entry) in secret.into_iter().filter(|(_, entry)| entry.is_changed) {
+        let revealed = entry.encoded.revealed(engine, state, path)?;
+        secret_reveal::record_read(engine, call, path, &revealed.version).await;
+        if let Some(entry) = answer.paths.get_mut(name) {
+            (entry.value, entry.hashes) = (Some(&*revealed.json), Some(&*revealed.hashes));
+        }
+    }
+    Ok(())
 }
 
 /// Also returns whether the caller has got its turn.
@@ -217,8 +248,9 @@ async fn values(
     let takes_turns = watcher.as_ref().is_some_and(|it| it.report.batch.is_some())
         && engine.applied.state().feature_level >= feature_level::SERVER_TURNS;
     let wanted = watcher.as_ref().filter(|_| takes_turns);
-    let turn =
-        wanted.and_then(|it| Some(engine.turn_calls.open(it.key(), it.report.wants.clone()?)));
+    let turn = wanted.and_then(|it| {
+        Some(engine.server_reports.turn_calls.open(it.key(), it.report.wants.clone()?))
+    });
     let watcher = Mutex::new(watcher);
     let open_call = Mutex::new(None);
     let on_allowed = &|| {
@@ -248,7 +280,11 @@ async fn values(
     let stopping = || RpcError::new(ErrorCode::NoMaster, "this node stops").hint("call another");
     let reading = reading.ok_or_else(stopping)?;
     let must_wait = takes_turns && !has_turn;
-    let json = serde_json::to_string(&Answer { must_wait, ..answer(&watch, &names, &reading) });
+    let mut answer = Answer { must_wait, ..answer(&watch, &names, &reading) };
+    if query["reveal"] == true {
+        Box::pin(reveal(&watch, &names, &reading, &mut answer)).await?;
+    }
+    let json = serde_json::to_string(&answer);
     json.map(RpcResult::Encoded)
         .map_err(|error| RpcError::new(ErrorCode::Internal, error.to_string()))
 }

@@ -1,23 +1,24 @@
 //! `tiebeam config env`: starts a program with values as its environment variables.
 
-use crate::cli::commands::render::values::{Masked, Reading, Secrets, Snapshot};
+use super::layers;
 use crate::cli::commands::render::{block_on, cache};
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::session::CliSession;
-use serde_json::Value;
+use crate::layers::{Merged, members};
+use crate::values::Reading;
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use tiebeam_proto::path::{escape, unescape};
-use tiebeam_proto::phrases::NOTHING_AT;
 use tiebeam_proto::record::is_hidden_secret;
 
 /// Start a program with values as its environment variables
 ///
 /// The key `redis/max-idle` becomes REDIS_MAX_IDLE, and `https_proxy` is also set as it is. Secrets
-/// are revealed. A later path overrides an earlier one, and both override inherited variables.
+/// are revealed. The paths are merged as in `config get`, and override inherited variables.
 ///
 ///   tiebeam config env app/common app/shop --cache /var/lib/shop/values -- /usr/bin/shop
 #[derive(clap::Args, Clone, Debug)]
@@ -104,7 +105,9 @@ impl Collector {
         if before == self.prefix {
             self.exact.insert(own, (path.clone(), text.clone()));
         }
-        if let Some((other, _)) = self.all.insert(name.clone(), (path.clone(), text)) {
+        if let Some((other, old)) = self.all.insert(name.clone(), (path.clone(), text.clone()))
+            && old != text
+        {
             self.clashes.push((format!("{other} and {path} both set {name}"), name));
         }
         Ok(())
@@ -129,39 +132,37 @@ impl Collector {
     }
 }
 
-fn check_present(values: &Masked) -> Result<(), CliError> {
-    match values.iter().find(|(_, value)| value.is_none()) {
-        Some((path, _)) => {
-            Err(refusal(format!("{NOTHING_AT}{path}"), "`tiebeam config keys` lists the paths"))
-        }
-        None => Ok(()),
-    }
-}
-
 impl Command {
-    async fn read(&self, client: &crate::Client) -> Result<Reading, CliError> {
-        let mut snapshot = Snapshot::new(&self.paths);
-        snapshot.refresh(client).await?;
-        check_present(&snapshot.masked).inspect_err(|_| cache::discard(self.cache.as_deref()))?;
-        Secrets::default().reveal(client, &snapshot).await
+    /// What the merge leaves of each path. A single value counts as a map with its own name.
+    fn surviving(&self, reading: &Reading) -> Vec<(String, Value)> {
+        let wrap = |path: &String| {
+            let both = [&reading.masked[path], &reading.plain[path]].map(|it| json!(it));
+            match path.rsplit_once('/').filter(|_| members(&both[0]).is_none()) {
+                Some((above, key)) => (above.to_owned(), both.map(|it| json!({unescape(key): it}))),
+                None => (path.clone(), both),
+            }
+        };
+        let all = Vec::from_iter(self.paths.iter().map(wrap));
+        let merged = all.iter().enumerate().fold(None, |below, (layer, (_, both))| {
+            Some(Merged::overlay(below, both.each_ref(), layer))
+        });
+        let mut own = Vec::from_iter(all.iter().map(|(path, _)| (path.clone(), Value::Null)));
+        for (keys, value, layer) in merged.iter().flat_map(Merged::leaves) {
+            *keys.iter().fold(&mut own[layer].1, |parent, key| &mut parent[key]) = value;
+        }
+        own
     }
 
-    fn variables(&self, values: &Masked) -> Result<Variables, CliError> {
-        check_present(values)?;
+    fn variables(&self, reading: &Reading) -> Result<Variables, CliError> {
         let prefix = self.prefix.as_deref().unwrap_or_default();
         let mut all = Variables::new();
-        for (path, value) in
-            self.paths.iter().filter_map(|it| Some((it, values.get(it)?.as_ref()?)))
-        {
+        for (path, map) in self.surviving(reading) {
             let mut own = Collector {
                 keep_case: self.keep_case,
                 prefix: prefix.to_owned(),
                 ..Collector::default()
             };
-            match value.is_object() && !is_hidden_secret(value) {
-                true => own.collect_members(path, prefix, value)?,
-                false => own.collect(path.clone(), prefix, value)?,
-            }
+            own.collect_members(&path, prefix, &map)?;
             all.extend(own.finish()?);
         }
         Ok(all)
@@ -170,9 +171,11 @@ impl Command {
     pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let file = self.cache.as_deref();
         let client = session.long_lived_client()?;
-        let reading = block_on(cache::or_cached(&client, file, &self.paths, self.read(&client)))?;
-        let variables = self.variables(&reading.plain)?;
-        cache::store(file, &reading);
+        let read = layers::read_revealed(&client, &self.paths);
+        let reading = block_on(cache::or_cached(&client, file, &self.paths, read))?;
+        layers::check_present(&reading).inspect_err(|_| cache::at(file).discard())?;
+        let variables = self.variables(&reading)?;
+        cache::at(file).store(&reading);
         let longest = variables.values().max_by_key(|(_, value)| value.len());
         let source = std::process::Command::new(&self.program[0])
             .args(&self.program[1..])

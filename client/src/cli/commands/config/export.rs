@@ -1,6 +1,6 @@
 //! `tiebeam config export`: prints a map in a form that `config import` reads.
 
-use super::run_job;
+use super::{layers, run_job};
 use crate::StartOptions;
 use crate::cli::import::export::{self, ExportFormat};
 use crate::cli::output::cli_error::CliError;
@@ -18,9 +18,9 @@ use tiebeam_proto::record::is_hidden_secret;
 #[derive(clap::Args, Clone, Debug)]
 #[command(verbatim_doc_comment)]
 pub struct Command {
-    /// The path of the map, e.g. app/shop
-    #[arg(value_name = "PATH")]
-    path: String,
+    /// The path of the map, e.g. app/shop; several are merged, and a later one wins
+    #[arg(value_name = "PATH", required = true)]
+    paths: Vec<String>,
     /// The file's format (default: YAML, or JSON with -j)
     #[arg(long, value_name = "FORMAT")]
     format: Option<ExportFormat>,
@@ -47,11 +47,18 @@ fn remove_secrets(path: &str, map: &mut Map<String, Value>) -> Vec<String> {
 }
 
 impl Command {
+    /// The path that messages name.
+    fn path(&self) -> &str {
+        self.paths.last().map_or("", String::as_str)
+    }
+
     fn read(&self, session: &mut CliSession) -> Result<Map<String, Value>, CliError> {
-        let value = if self.reveal {
-            session.client()?.config_reveal(&self.path)?
+        let value = if self.paths.len() > 1 {
+            layers::merge(&layers::read(session, &self.paths, self.reveal)?, &self.paths)
+        } else if self.reveal {
+            session.client()?.config_reveal(self.path())?
         } else {
-            let params = json!({"path": self.path});
+            let params = json!({"path": self.path()});
             let found = run_job(session, "config_get", params, &StartOptions::default())?;
             found.result_output.unwrap_or_default()
         };
@@ -59,7 +66,7 @@ impl Command {
         match value {
             Value::Object(map) if !is_secret => Ok(map),
             _ => Err(CliError::Failed {
-                message: format!("{} is a single value, and no map", self.path),
+                message: format!("{} is a single value, and no map", self.path()),
                 hint: Some("export the path above it, or use `tiebeam config get`".to_owned()),
             }),
         }
@@ -67,10 +74,10 @@ impl Command {
 
     pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let mut values = self.read(session)?;
-        let secrets = remove_secrets(&self.path, &mut values);
+        let secrets = remove_secrets(self.path(), &mut values);
         let by_default = if session.screen.json { ExportFormat::Json } else { ExportFormat::Yaml };
         let text = export::write(self.format.unwrap_or(by_default), &values).map_err(|keys| {
-            let paths = Vec::from_iter(keys.iter().map(|key| format!("{}/{key}", self.path)));
+            let paths = Vec::from_iter(keys.iter().map(|key| format!("{}/{key}", self.path())));
             CliError::Failed {
                 message: format!("this format cannot hold {}", paths.join(", ")),
                 hint: Some(

@@ -1,25 +1,34 @@
 //! `tiebeam config get`: prints the tree or a subtree, now or at a revision.
 
 use super::revision::Revision;
-use super::{params_without_nulls, run_job};
+use super::{layers, params_without_nulls, run_job};
 use crate::StartOptions;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::output::output_settings::TextColour;
 use crate::cli::session::CliSession;
+use crate::layers::Merged;
+use crate::values::{ByPath, Reading};
 use serde_json::{Value, json};
-use tiebeam_proto::phrases::NOTHING_AT;
 use tiebeam_proto::record::is_hidden_secret;
+use tiebeam_proto::timeline::rows;
 
 /// Print the configuration or a part of it
 ///
 /// Secrets are shown as hashes, unless you give --reveal. Prints YAML, or JSON with -j. In a pipe,
-/// a path that is one secret needs --reveal or -j.
+/// a path that is one secret needs --reveal or -j. Several paths are read at one revision and
+/// merged: a later one wins, maps merge, and null removes a key.
+///
+///   tiebeam config get app/chat/base app/chat/prod --origin
 #[derive(clap::Args, Clone, Debug)]
 #[command(verbatim_doc_comment)]
 pub struct ConfigGetCommand {
     /// The path to print, e.g. users/alice (default: everything)
     #[arg(value_name = "PATH", value_parser = super::parse_read_path)]
-    path: Option<String>,
+    paths: Vec<String>,
+    /// List each value with the path that it comes from
+    #[arg(long, requires = "paths")]
+    origin: bool,
     /// Print it as it was at this revision (see `config log`), or at a time such as 2h
     #[arg(long, value_name = "REVISION|TIME", value_parser = Revision::parse)]
     revision: Option<Revision>,
@@ -34,8 +43,8 @@ pub struct ConfigGetCommand {
     stale: bool,
 }
 
-fn print_even_if_stale(session: &mut CliSession, path: &str) -> Result<(), CliError> {
-    let mut values = session.client()?.values_or_stale(&[path])?;
+fn read_even_if_stale(session: &mut CliSession, paths: &[String]) -> Result<Reading, CliError> {
+    let values = session.client()?.values_or_stale(&layers::as_strs(paths))?;
     if values.stale {
         session.skip_node_address_refresh();
         session.print_warnings(vec![format!(
@@ -43,8 +52,47 @@ fn print_even_if_stale(session: &mut CliSession, path: &str) -> Result<(), CliEr
             values.revision
         )]);
     }
-    let absent = || CliError::Failed { message: format!("{NOTHING_AT}{path}"), hint: None };
-    print(session, &values.paths.remove(path).and_then(|it| it.value).ok_or_else(absent)?)
+    Ok(values.to_reading())
+}
+
+fn read_at(
+    session: &mut CliSession,
+    paths: &[String],
+    when: Revision,
+) -> Result<Reading, CliError> {
+    let mut revision = 0;
+    for path in paths {
+        revision = revision.max(when.resolve(session, Some(path))?);
+    }
+    let mut masked = ByPath::new();
+    for path in paths {
+        let params = json!({"path": path, "revision": revision});
+        let found = run_job(session, "config_get", params, &StartOptions::volatile())?;
+        masked.insert(path.clone(), Some(found.result_output.unwrap_or_default()));
+    }
+    Ok(Reading { plain: masked.clone(), masked, origin: None, is_cached: false })
+}
+
+fn print_origins(
+    session: &CliSession,
+    reading: &Reading,
+    paths: &[String],
+) -> Result<(), CliError> {
+    let leaves = Merged::of(reading, paths).map(|it| it.leaves()).unwrap_or_default();
+    let rows = leaves
+        .into_iter()
+        .map(|(keys, value, layer)| (layers::join("", &keys), value, &paths[layer]));
+    let screen = &session.screen;
+    if screen.json || screen.format.is_some() {
+        let rows = rows.map(|(key, value, from)| json!({"key": key, "value": value, "from": from}));
+        return session.print_value(&rows.collect());
+    }
+    let cells = |(key, value, from): (String, Value, &String)| {
+        Vec::from([key, rows::shown(&value), from.clone()].map(|text| (text, TextColour::Plain)))
+    };
+    session.print_result(
+        &screen.render_table(&["KEY", "VALUE", "FROM"], &Vec::from_iter(rows.map(cells))),
+    )
 }
 
 /// A script would take the hash for the secret.
@@ -57,13 +105,32 @@ fn print(session: &mut CliSession, value: &Value) -> Result<(), CliError> {
 }
 
 impl ConfigGetCommand {
+    fn print_merged(&self, session: &mut CliSession, paths: &[String]) -> Result<(), CliError> {
+        if self.wait {
+            let client = session.client()?;
+            client.next_values(&client.values(&layers::as_strs(paths))?)?;
+        }
+        let reading = match self.revision {
+            Some(when) => read_at(session, paths, when)?,
+            None if self.stale => read_even_if_stale(session, paths)?,
+            None => layers::read(session, paths, self.reveal)?,
+        };
+        layers::check_present(&reading)?;
+        match self.origin {
+            true => print_origins(session, &reading, paths),
+            false => print(session, &layers::merge(&reading, paths)),
+        }
+    }
+
     pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
-        if self.stale {
-            print_even_if_stale(session, self.path.as_deref().unwrap_or_default())?;
+        let path = self.paths.first().map(String::as_str);
+        if self.stale || self.origin || self.paths.len() > 1 {
+            let everything = [String::new()];
+            self.print_merged(session, if path.is_some() { &self.paths } else { &everything })?;
             return Ok(CliExitStatus::Ok);
         }
         if self.wait || self.reveal {
-            let path = self.path.as_deref().unwrap_or_default();
+            let path = path.unwrap_or_default();
             let client = session.client()?;
             let mut value = Value::Null;
             if self.wait {
@@ -77,10 +144,8 @@ impl ConfigGetCommand {
             }
             return Ok(CliExitStatus::Ok);
         }
-        let revision =
-            self.revision.map(|it| it.resolve(session, self.path.as_deref())).transpose()?;
-        let params =
-            params_without_nulls([("path", json!(self.path)), ("revision", json!(revision))]);
+        let revision = self.revision.map(|it| it.resolve(session, path)).transpose()?;
+        let params = params_without_nulls([("path", json!(path)), ("revision", json!(revision))]);
         let result = run_job(session, "config_get", params, &StartOptions::default())?;
         print(session, &result.result_output.unwrap_or_default())?;
         Ok(CliExitStatus::Ok)

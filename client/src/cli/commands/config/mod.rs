@@ -11,10 +11,12 @@ pub mod get;
 pub mod import;
 mod import_file;
 pub mod keys;
+mod layers;
 pub mod log;
 mod move_path;
 mod preview;
 mod preview_and_apply;
+mod promote;
 mod revision;
 pub mod rollback;
 mod secret_flags;
@@ -62,6 +64,7 @@ enum ConfigSubcommand {
     Bisect(bisect::ConfigBisectCommand),
     Rollback(rollback::ConfigRollbackCommand),
     Undo(undo::ConfigUndoCommand),
+    Promote(promote::Command),
     Import(import::ConfigImportCommand),
     Export(export::Command),
     #[command(aliases = ["exec", "run"])]
@@ -141,6 +144,7 @@ impl RunnableSubcommand for ConfigCommand {
             ConfigSubcommand::Bisect(command) => command.run(session),
             ConfigSubcommand::Rollback(command) => command.run(session),
             ConfigSubcommand::Undo(command) => command.run(session),
+            ConfigSubcommand::Promote(command) => command.run(session),
             ConfigSubcommand::Import(command) => command.run(session),
             ConfigSubcommand::Export(command) => command.run(session),
             ConfigSubcommand::Env(command) => command.run(session),

@@ -39,7 +39,7 @@ impl ConfigUndoCommand {
     pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let revision = match self.change.as_deref() {
             None | Some("last") => fetch_last_revision(session, self.yes)?,
-            Some(change) => change.parse().or_else(|_| fetch_job_revision(session, change))?,
+            Some(change) => resolve_revision(session, change)?,
         };
         let question = (!self.yes).then_some("Undo it?");
         let params = params_without_nulls([
@@ -68,7 +68,7 @@ fn last_change(session: &mut CliSession, path: Option<&Value>) -> Result<Value, 
 
 /// The paths whose log a permit's holder may read. An administrator, who may read even `users`,
 /// needs none.
-fn permitted_paths(session: &mut CliSession) -> Result<Vec<Value>, CliError> {
+pub(super) fn permitted_paths(session: &mut CliSession) -> Result<Vec<Value>, CliError> {
     if may_run(session, "config_log", "users")? {
         return Ok(Vec::new());
     }
@@ -123,7 +123,11 @@ fn find_in_log(session: &mut CliSession, job: &str) -> Result<Option<u64>, CliEr
     Ok(None)
 }
 
-fn fetch_job_revision(session: &mut CliSession, job: &str) -> Result<u64, CliError> {
+/// The revision that a number or a job's id stands for.
+pub(super) fn resolve_revision(session: &mut CliSession, job: &str) -> Result<u64, CliError> {
+    if let Ok(revision) = job.parse() {
+        return Ok(revision);
+    }
     let revision = match session.client()?.result(job) {
         Ok(result) => result.result_revision,
         Err(error) if error.code() == Some(crate::ErrorCode::UnknownJobId) => {

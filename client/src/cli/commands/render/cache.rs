@@ -1,179 +1,31 @@
-//! `--cache FILE`: the last values that were read, for a start while the cluster is off.
+//! `--cache FILE`, with the errors and warnings of the command line.
 
 use super::step::warn;
-use super::values::{Masked, Reading};
 use crate::Client;
 use crate::cli::output::cli_error::CliError;
-use crate::cli::output::exit_status::CliExitStatus;
-use crate::cli::session::private_file;
-use rustix::fs::{Mode, OFlags};
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
-use std::collections::BTreeMap;
-use std::io::{Error, ErrorKind, Read};
-use std::os::unix::fs::MetadataExt;
+use crate::values::Reading;
+use crate::values_cache::{Cache, is_refusal};
 use std::path::Path;
-use std::time::Duration;
-use tiebeam_render::server::Origin;
 
-/// The first line. A file without it is somebody else's, and is never replaced.
-const HEADER: &str = "tiebeam values cache 1\n";
-const CLUSTER_WAIT: Duration = Duration::from_secs(3);
-const HEAD_START: Duration = Duration::from_millis(200);
-
-#[derive(Serialize, Deserialize)]
-struct Stored {
-    origin: Origin,
-    /// The Unix time of the read.
-    time_s: i64,
-    /// Each value with hashes of its secrets, and in clear. `None` for an absent path.
-    paths: BTreeMap<String, Option<[Value; 2]>>,
+pub(crate) fn at(file: Option<&Path>) -> Cache<'_> {
+    Cache { file, warn: |text| warn(&[text.to_owned()]), needs_secrets: true }
 }
 
-/// The text after the header, and whether no other user can have written it.
-fn open(file: &Path) -> std::io::Result<(String, bool)> {
-    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let mut opened = std::fs::File::from(rustix::fs::open(file, flags, Mode::empty())?);
-    let facts = opened.metadata()?;
-    let foreign = || Error::other("it is not a cache of values, so delete it or name another file");
-    if !facts.is_file() {
-        return Err(foreign());
-    }
-    let mut text = String::new();
-    if opened.read_to_string(&mut text)? == 0 {
-        return Err(Error::new(ErrorKind::NotFound, "it is empty"));
-    }
-    let is_private =
-        facts.uid() == rustix::process::geteuid().as_raw() && facts.mode() & 0o022 == 0;
-    Ok((text.strip_prefix(HEADER).ok_or_else(foreign)?.to_owned(), is_private))
-}
-
-fn load(file: &Path, paths: &[String], cause: &str) -> std::io::Result<Reading> {
-    let (text, is_private) = open(file)?;
-    if !is_private {
-        return Err(Error::other("another user can write it"));
-    }
-    // A cache that a refusal cannot empty would outlive its token.
-    rustix::fs::access(file, rustix::fs::Access::WRITE_OK)?;
-    let stored: Stored = serde_json::from_str(&text).map_err(|_| Error::other("it is damaged"))?;
-    if let Some(path) = paths.iter().find(|path| !stored.paths.contains_key(*path)) {
-        return Err(Error::other(format!("it lacks {path}")));
-    }
-    let [masked, plain] = [0, 1].map(|side| {
-        let value = |path| stored.paths[path].as_ref().map(|both| both[side].clone());
-        Masked::from_iter(paths.iter().map(|path| (path.clone(), value(path))))
-    });
-    let age_s = jiff::Timestamp::now().as_second().saturating_sub(stored.time_s).max(0);
-    warn(&[format!(
-        "{cause}, so the cache {} is used: revision {}, read {:#} ago",
-        file.display(),
-        stored.origin.revision,
-        jiff::SignedDuration::from_secs(age_s)
-    )]);
-    Ok(Reading { masked, plain, origin: Some(stored.origin), is_cached: true })
-}
-
-/// `cause` says why the cache is needed.
-pub(super) fn load_or_warn(file: &Path, paths: &[String], cause: &str) -> Option<Reading> {
-    let unusable =
-        |error: &Error| warn(&[format!("cannot use the cache {}: {error}", file.display())]);
-    load(file, paths, cause).inspect_err(unusable).ok()
-}
-
-fn write(file: &Path, reading: &Reading) -> std::io::Result<()> {
-    if let Some(error) = open(file).err().filter(|error| error.kind() != ErrorKind::NotFound) {
-        return Err(error);
-    }
-    let origin = reading.origin.ok_or_else(|| Error::other("it needs 1 to 256 paths"))?;
-    let paths = reading.masked.iter().map(|(path, masked)| {
-        (path.clone(), masked.clone().zip(reading.plain[path].clone()).map(Into::into))
-    });
-    let stored =
-        Stored { origin, time_s: jiff::Timestamp::now().as_second(), paths: paths.collect() };
-    private_file::write(file, &format!("{HEADER}{}\n", serde_json::to_string(&stored)?))
-}
-
-/// A full disk must not stop a program that has its values, so a failure is only a warning.
-pub(crate) fn store(file: Option<&Path>, reading: &Reading) {
-    if let Some(file) = file
-        && !reading.is_cached
-        && let Err(error) = write(file, reading)
-    {
-        warn(&[format!("cannot write the cache {}: {error}", file.display())]);
-    }
-}
-
-pub(crate) fn discard(file: Option<&Path>) {
-    file.into_iter().for_each(private_file::remove_staged);
-    if let Some(file) = file
-        && open(file).is_ok()
-        && let Err(error) = std::fs::remove_file(file).or_else(|_| std::fs::write(file, ""))
-    {
-        warn(&[format!("cannot delete the cache {}: {error}", file.display())]);
-    }
+fn of_call(error: &CliError) -> Option<&crate::Error> {
+    if let CliError::Call(error) = error { Some(error) } else { None }
 }
 
 pub(super) fn discard_if_refused(file: Option<&Path>, error: &CliError) {
-    if error.exit_status() == CliExitStatus::Forbidden {
-        discard(file);
+    if of_call(error).is_some_and(is_refusal) {
+        at(file).discard();
     }
 }
 
-/// One frozen node would use up all of the wait, although the others could answer.
-async fn begin_with_ready_node(client: &Client) {
-    let nodes = client.caller.roster.reader_order();
-    if nodes.len() < 2 {
-        return;
-    }
-    let probes = (0..).zip(nodes).map(|(at, node)| {
-        Box::pin(async move {
-            tokio::time::sleep(HEAD_START * at).await;
-            let request =
-                http::Request::get("/health/ready").body(Default::default()).map_err(drop)?;
-            let answer = client.caller.transport.transfer(&node, request).await.map_err(drop)?;
-            answer.status().is_success().then_some(node).ok_or(())
-        })
-    });
-    let first = tokio::time::timeout(CLUSTER_WAIT / 2, futures_util::future::select_ok(probes));
-    if let Ok(Ok((node, _))) = first.await {
-        client.caller.roster.begin_with(node);
-    }
-}
-
-/// The error may be one that no wait cures, such as a certificate of another CA.
-fn describe_outage(error: &CliError) -> String {
-    let text = match error {
-        CliError::Call(error) => tiebeam_proto::report::chain(error),
-        other => other.to_string(),
-    };
-    format!("the cluster gives no values ({text})")
-}
-
-/// Returns what `read` gets from the cluster, or else the cached values. Without a usable cache,
-/// the cluster gets all of its usual time.
 pub(crate) async fn or_cached(
     client: &Client,
     file: Option<&Path>,
     paths: &[String],
     read: impl Future<Output = Result<Reading, CliError>>,
 ) -> Result<Reading, CliError> {
-    let Some(path) = file else { return read.await };
-    let mut read = std::pin::pin!(async {
-        begin_with_ready_node(client).await;
-        read.await
-    });
-    let early = tokio::time::timeout(CLUSTER_WAIT, &mut read).await.ok();
-    let is_outage = |error: &CliError| {
-        matches!(error.exit_status(), CliExitStatus::Unreachable | CliExitStatus::Indeterminate)
-    };
-    let cause = match &early {
-        None => Some("the cluster does not answer (`tiebeam status` shows why)".to_owned()),
-        Some(Err(error)) if is_outage(error) => Some(describe_outage(error)),
-        Some(_) => None,
-    };
-    if let Some(reading) = cause.and_then(|cause| load_or_warn(path, paths, &cause)) {
-        return Ok(reading);
-    }
-    let ended = if let Some(ended) = early { ended } else { read.await };
-    ended.inspect_err(|error| discard_if_refused(file, error))
+    at(file).or_cached(client, paths, read, of_call).await
 }

@@ -14,12 +14,13 @@ use crate::cli::args::time_parsing::parse_seconds;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::session::CliSession;
+use crate::values::Reading;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::time::Duration;
 use template::Template;
 use tiebeam_render::server::Refusal;
-use values::{Reading, Secrets, Snapshot};
+use values::{Secrets, Snapshot};
 
 /// Render a template's files on this server, which need not be a node
 ///
@@ -117,7 +118,7 @@ impl RenderCommand {
             let report = step::run(request).await?;
             let is_installed = report.result.error.is_none() && !report.is_skipped;
             if is_installed {
-                cache::store(self.cache.as_deref(), &reading);
+                cache::at(self.cache.as_deref()).store(&reading);
             }
             if report.refusal != Some(Refusal::Outdated) {
                 if !is_installed && !reading.is_cached {

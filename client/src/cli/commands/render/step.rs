@@ -2,12 +2,13 @@
 
 use super::systemd::{self, Priority};
 use super::template::Template;
-use super::values::{Masked, Reading, variables};
+use super::values::variables;
 use super::{RenderCommand, cache};
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff::render_unified;
 use crate::cli::output::output_settings::{OutputSettings, render_warning_line};
 use crate::cli::session::CliSession;
+use crate::values::{ByPath, Reading};
 use tiebeam_proto::rollout::{TemplateRolloutStep, TemplateRolloutStepResult};
 use tiebeam_render::server::Mode;
 use tiebeam_render::{RenderInput, Report, standalone};
@@ -57,7 +58,7 @@ pub(super) fn warn(warnings: &[String]) {
 pub(super) fn conclude(
     options: &RenderCommand,
     session: &CliSession,
-    (template, masked): (&Template, &Masked),
+    (template, masked): (&Template, &ByPath),
     report: TemplateRolloutStepResult,
 ) -> Result<(), CliError> {
     warn(&report.warnings);
@@ -90,7 +91,7 @@ pub(super) async fn restore_missing_files(
 ) {
     let (Some(file), Some(path)) = (&options.cache, template.missing_path()) else { return };
     let cause = format!("{path} is missing, and the present values cannot be installed");
-    let Some(reading) = cache::load_or_warn(file, &template.reads, &cause) else { return };
+    let Some(reading) = cache::at(Some(file)).load(&template.reads, &cause) else { return };
     if reading.origin.zip(present.origin).is_some_and(|(old, now)| old.is_other_cluster_than(&now))
     {
         return warn(&["the cache is of another cluster, so no file is written".to_owned()]);

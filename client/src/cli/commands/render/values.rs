@@ -3,38 +3,26 @@
 use super::report::Report;
 use crate::cli::output::cli_error::CliError;
 use crate::event_stream::POLL;
+use crate::values::{ByPath, Reading};
 use crate::{Client, Error, ErrorCode, StartOptions, Values};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
+use tiebeam_proto::RpcError;
 use tiebeam_proto::limits::VALUES_PATHS_MAX;
 use tiebeam_proto::path::{escape, unescape};
 use tiebeam_proto::phrases::NOTHING_AT;
 use tiebeam_proto::record::is_hidden_secret;
-use tiebeam_proto::rollout::values_version;
-use tiebeam_proto::{RpcError, canonical};
-use tiebeam_render::server::Origin;
+use tiebeam_proto::rollout::{Origin, values_version};
 
 /// Values that change all the time must still be rendered.
 const PASSES_MAX: usize = 5;
 
-/// The value at each path, with hashes in place of secrets. `None` if there is nothing.
-pub(crate) type Masked = BTreeMap<String, Option<Value>>;
-
-/// Values that are ready for use.
-pub(crate) struct Reading {
-    pub masked: Masked,
-    /// The same values, with the secrets below `app` in clear.
-    pub plain: Masked,
-    pub origin: Option<Origin>,
-    pub is_cached: bool,
-}
-
 /// A JSON pointer below a path, and the hash that stands there.
 type Hashes = Vec<(String, Value)>;
 
-/// The last reveal of each path. Each reveal adds two records to the history, so it is repeated
-/// only if a secret has changed.
+/// The last reveal of each path by a job, for a daemon of 0.1.6 and for more paths than `values`
+/// takes. Each one adds two records to the history, so it is repeated only if a secret has changed.
 #[derive(Default)]
 pub(crate) struct Secrets(BTreeMap<String, (Hashes, Value)>);
 
@@ -69,10 +57,14 @@ fn explain_login(error: Error) -> Error {
     }
 }
 
+fn is_about_reveal(error: &Error) -> bool {
+    matches!(error, Error::Rpc(error) if error.field.as_deref() == Some("reveal"))
+}
+
 /// The values of a template's paths, all of one revision.
 pub(crate) struct Snapshot {
     paths: Vec<String>,
-    pub masked: Masked,
+    pub masked: ByPath,
     /// `None` before the first read, and with more paths than `values` takes.
     known: Option<Values>,
     pub(super) report: Report,
@@ -82,7 +74,7 @@ impl Snapshot {
     pub fn new(paths: &[String]) -> Snapshot {
         Snapshot {
             paths: paths.to_vec(),
-            masked: Masked::new(),
+            masked: ByPath::new(),
             known: None,
             report: Report::default(),
         }
@@ -95,11 +87,7 @@ impl Snapshot {
     }
 
     pub fn origin(&self) -> Option<Origin> {
-        let known = self.known.as_ref()?;
-        let Values { incarnation, restored, revision, released, retried, .. } = *known;
-        let digest = known.cluster.as_ref().map(|id| canonical::digest(&json!(id)));
-        let cluster = digest.and_then(|it| it.first_chunk().copied()).map(u64::from_be_bytes);
-        Some(Origin { cluster, incarnation, restored, revision, released, retried })
+        self.known.as_ref().map(Values::origin)
     }
 
     pub fn retried(&self) -> Option<u64> {
@@ -169,9 +157,26 @@ impl Snapshot {
     }
 
     fn store(&mut self, answer: Result<Values, Error>) -> Result<(), Error> {
-        let paths = &self.known.insert(answer.map_err(explain_login)?).paths;
-        self.masked = paths.iter().map(|(path, it)| (path.clone(), it.value.clone())).collect();
+        // The next read then shows whether only the right to the secrets is gone.
+        if answer.as_ref().is_err_and(is_about_reveal) {
+            self.known.iter_mut().for_each(Values::conceal);
+        }
+        self.masked = self.known.insert(answer.map_err(explain_login)?).masked();
         Ok(())
+    }
+
+    /// Reads all values again if one has a secret, which later answers then have too. Returns
+    /// `None` if `values` cannot do that.
+    async fn reveal(&mut self, client: &Client) -> Result<Option<Reading>, Error> {
+        if self.known.as_ref().is_some_and(Values::hides_secret) {
+            let mut query = json!({"paths": self.paths, "reveal": true});
+            self.report.to_json().into_iter().for_each(|report| query["report"] = report);
+            match client.call_values(query, Duration::ZERO).await {
+                Err(error) if error.code() == Some(ErrorCode::InvalidArguments) => return Ok(None),
+                answer => self.store(answer)?,
+            }
+        }
+        Ok(self.known.as_ref().map(Values::to_reading))
     }
 
     async fn refresh_by_path(&mut self, client: &Client) -> Result<(), Error> {
@@ -182,8 +187,8 @@ impl Snapshot {
 }
 
 /// Paths that do not fit into one call of `values` are read until two passes agree.
-async fn fetch(client: &Client, paths: &[String]) -> Result<Masked, Error> {
-    let mut values = Masked::new();
+async fn fetch(client: &Client, paths: &[String]) -> Result<ByPath, Error> {
+    let mut values = ByPath::new();
     for _ in 0..if paths.len() > 1 { PASSES_MAX } else { 1 } {
         let before = std::mem::take(&mut values);
         for path in paths {
@@ -199,7 +204,7 @@ async fn fetch(client: &Client, paths: &[String]) -> Result<Masked, Error> {
 }
 
 /// Returns once a value differs from `known`, even if it has changed before this call.
-async fn changed(client: &Client, known: &Masked) -> Result<(), Error> {
+async fn changed(client: &Client, known: &ByPath) -> Result<(), Error> {
     let mut watches = tokio::task::JoinSet::new();
     for (path, value) in known.clone() {
         let client = client.clone();
@@ -230,8 +235,11 @@ impl Secrets {
     pub async fn reveal(
         &mut self,
         client: &Client,
-        snapshot: &Snapshot,
+        snapshot: &mut Snapshot,
     ) -> Result<Reading, CliError> {
+        if let Some(reading) = snapshot.reveal(client).await? {
+            return Ok(reading);
+        }
         let mut values = snapshot.masked.clone();
         for (path, value) in values.iter_mut().filter(|(path, _)| path.starts_with("app")) {
             let Some(value) = value else { continue };
@@ -260,7 +268,7 @@ impl Secrets {
 }
 
 /// The variables of a text.
-pub(super) fn variables(node: &Value, values: &Masked) -> Value {
+pub(super) fn variables(node: &Value, values: &ByPath) -> Value {
     let mut all = json!({"node": node});
     for (path, value) in values.iter().filter_map(|(path, it)| Some((path, it.as_ref()?))) {
         let names = path.split('/').map(unescape);

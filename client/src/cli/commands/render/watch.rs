@@ -3,19 +3,19 @@
 use super::signals::{self, Stop};
 use super::systemd::{self, Priority};
 use super::template::Template;
-use super::values::{Masked, Reading, Secrets, Snapshot};
+use super::values::{Secrets, Snapshot};
 use super::{RenderCommand, cache, step};
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::output_settings::OutputSettings;
 use crate::cli::session::CliSession;
-use crate::values::random_part_of;
+use crate::values::{ByPath, Reading, random_part_of};
 use crate::{Client, Error, ErrorCode};
 use std::convert::Infallible;
 use std::time::Duration;
-use tiebeam_proto::rollout::COMMAND_TIMEOUT_S;
+use tiebeam_proto::rollout::{COMMAND_TIMEOUT_S, Origin};
 use tiebeam_render::Report;
-use tiebeam_render::server::{Mode, Origin, Refusal};
+use tiebeam_render::server::{Mode, Refusal};
 use tokio::signal::unix::Signal;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -40,7 +40,7 @@ struct Watcher<'a> {
     secrets: Secrets,
     snapshot: Snapshot,
     /// The values of the last installation, whatever its outcome.
-    tried: Option<(Masked, Option<Origin>)>,
+    tried: Option<(ByPath, Option<Origin>)>,
     /// The reason why the last step touched no file. It is logged once.
     refusal: Option<Refusal>,
     /// The last step's outcome, for systemd.
@@ -161,7 +161,7 @@ impl Watcher<'_> {
     }
 
     async fn reveal(&mut self, client: &Client) -> Result<Reading, CliError> {
-        let plain = self.secrets.reveal(client, &self.snapshot).await;
+        let plain = self.secrets.reveal(client, &mut self.snapshot).await;
         if let Err(CliError::Call(error)) = &plain
             && error.code() == Some(ErrorCode::Forbidden)
         {
@@ -359,7 +359,7 @@ impl Watcher<'_> {
 
     fn cache_if_installed(&self, reading: &Reading) {
         if self.retry.is_none() {
-            cache::store(self.options.cache.as_deref(), reading);
+            cache::at(self.options.cache.as_deref()).store(reading);
         }
     }
 
