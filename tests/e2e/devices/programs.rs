@@ -88,7 +88,8 @@ fn a_hold_declines_everybody_else_until_it_is_released() {
     );
     assert_mentions(&dry["result_output"]["t1"], "\"declined:");
     let both = node.exec("device_run", run_params("group:teaching", "mark"));
-    assert_fields(&both["result_output"]["t1"], json!({"result": "declined"}));
+    assert_outcome(&both, "OK");
+    assert_fields(&both["result_output"]["t1"], json!({"result": "declined", "put_aside": true}));
     assert_eq!((school.resets(), school.marked_devices()), (vec![0; 3], vec!["t2".to_owned()]));
 
     assert_outcome(&node.exec_as(&alice, "device_run", run_params("t1", "mark")), "OK");

@@ -148,6 +148,25 @@ def test_an_error_is_not_hidden_by_a_long_output_on_the_other_stream(cluster):
         assert "no disk" in rows["c01"]["error"], rows
 
 
+def words_of(result):
+    return [row["result"] for row in result.output.values()]
+
+
+def test_a_program_with_a_batch_stops_at_its_first_failure(cluster):
+    devices, script = "c[01-03]", "[ $1 != c02 ]"
+    assert words_of(run(cluster, devices, script, batch=1)) == ["ok", "failed", "not_run"]
+    for more in ({}, {"batch": 1, "stop_after_failures": 2}):
+        assert words_of(run(cluster, devices, script, **more)) == ["ok", "failed", "ok"]
+
+
+@pytest.mark.long
+def test_a_machine_that_no_login_reaches_counts_only_for_a_given_limit(cluster):
+    result = run(cluster, "c[05-06]", "true", batch=1)
+    assert words_of(result) == ["failed", "ok"] and result.output["c05"]["unharmed"], result
+    result = run(cluster, "c[05-06]", "true", batch=1, stop_after_failures=1)
+    assert words_of(result) == ["failed", "not_run"]
+
+
 def test_the_selector_combines_with_others(cluster, failed):
     assert selected(cluster, failed) == FAILED
     assert selected(cluster, f"{SIX},!{failed}") == GOOD
@@ -179,7 +198,8 @@ def running(cluster, folder, devices, slow):
     sign = folder / "runs"
     script = f"case $1 in c02) exit 1;; {slow}) touch {sign};; esac\n"
     script += f"while [ $1 = {slow} -a -e {sign} ]; do sleep 0.2; done"
-    job = cluster.start("device_run", devices=devices, program=define(cluster, script), batch=1)
+    pace = {"batch": 1, "stop_after_failures": 2}
+    job = cluster.start("device_run", pace, devices=devices, program=define(cluster, script))
     try:
         wait_for("the program", sign.exists)
         yield job
@@ -240,8 +260,7 @@ def test_the_names_are_resolved_once(cluster, failed):
 def test_devices_that_were_declined_or_not_begun_are_selected(cluster, tmp_path):
     with running(cluster, tmp_path, "c01", slow="c01"):
         result = run(cluster, "c[01-04]", "[ $1 = c02 ]", batch=1, stop_after_failures=1)
-    words = [row["result"] for row in result.output.values()]
-    assert words == ["declined", "ok", "failed", "not_run"]
+    assert words_of(result) == ["declined", "ok", "failed", "not_run"]
     assert selected(cluster, f"failed:{result.job_id}") == ["c01", "c03", "c04"]
 
 

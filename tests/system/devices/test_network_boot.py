@@ -434,14 +434,30 @@ def test_a_failure_restores_the_earlier_override_and_mode(site, cluster):
     assert bmc.patches and bmc.boot == before
 
 
-@pytest.mark.long
-def test_an_unused_override_is_taken_back_with_a_warning(site, cluster):
-    bmc = machine(site, ladder=["ssh"])
+def test_the_old_system_with_an_unused_override_is_a_failure(site, cluster):
+    bmc = machine(site, ladder=["ssh", "reset"])
     # A restart by kexec skips the firmware.
     bmc.host.start = lambda: site.farm.spawn(bmc.host.on_up())
     result = reimage(cluster, bmc.name)
-    assert bmc.patches and not bmc.is_armed
-    assert "disk" in " ".join(result.warnings), result
+    assert result.name == "FAILED" and "network" in result.description, result
+    assert bmc.patches and not bmc.is_armed and bmc.host.resets == ["ssh"]
+
+
+@pytest.mark.long
+def test_a_new_system_passes_although_its_bmc_keeps_the_override(site, cluster):
+    bmc = machine(site)
+    bmc.host.at_boot = [bmc.host.install, lambda: bmc.boot.update(ONCE)]
+    reimage(cluster, bmc.name).check()
+    assert bmc.host.boot_sources == ["Pxe"] and not bmc.is_armed
+
+
+@pytest.mark.long
+def test_without_a_login_an_unused_override_only_warns(site, cluster):
+    bmc = site.machine(kind=Plain, device={"ladder": ["cycle"]})
+    cluster.output("device_set", devices=bmc.name, checks=[f"port:{bmc.port}"])
+    bmc.host.at_boot = [lambda: bmc.boot.update(ONCE)]
+    assert "disk" in " ".join(reimage(cluster, bmc.name).check().warnings)
+    assert not bmc.is_armed
 
 
 @pytest.mark.long

@@ -50,6 +50,27 @@ def private_network():
         yield Network(stack)
 
 
+def drop_pings():
+    """Inside `private_network`, no address answers a ping from now on."""
+    rules = """
+    add table ip pings
+    add chain ip pings input { type filter hook input priority 0; }
+    add rule ip pings input icmp type echo-request drop
+    """
+    _run(need("nft"), "-f", "-", stdin=rules)
+
+
+def drop_port(port):
+    """Inside `private_network`, this port gives not even a refusal, until the result is called."""
+    rules = f"""
+    add table ip port{port}
+    add chain ip port{port} input {{ type filter hook input priority 0; }}
+    add rule ip port{port} input tcp dport {port} drop
+    """
+    _run(need("nft"), "-f", "-", stdin=rules)
+    return lambda: _run(need("nft"), "-f", "-", stdin=f"delete table ip port{port}\n")
+
+
 class Network:
     """The test itself reaches every node, except after `drop_clients` and `power_cut`."""
 

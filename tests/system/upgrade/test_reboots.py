@@ -1,14 +1,15 @@
-"""A rolling reboot that release f9a292d6 began keeps its order after the upgrade."""
+"""A rolling reboot that an earlier release began keeps its rules after the upgrade."""
 
 import functools
 
 import pytest
 
 from lab.cluster import program, wait_for
+from lab.releases import daemon_of
 from lab.site import open_site
 from lab.slurm import open_slurm
 
-pytestmark = [pytest.mark.long, pytest.mark.released, pytest.mark.older_release]
+pytestmark = [pytest.mark.long, pytest.mark.released]
 NAMES = ["c1", "c2", "c3"]
 ROLLING = {"devices": NAMES, "drain": True, "resume": True, "batch": 1}
 
@@ -20,8 +21,8 @@ def slurm(tmp_path_factory):
 
 
 @pytest.fixture
-def site(tmp_path_factory, level_22, slurm, monkeypatch):
-    monkeypatch.setenv("TIEBEAM_BIN_DIR", str(level_22.parent))
+def site(tmp_path_factory, release, slurm, monkeypatch):
+    monkeypatch.setenv("TIEBEAM_BIN_DIR", str(daemon_of(release).parent))
     with open_site(tmp_path_factory.mktemp("s"), environment=slurm.environment) as site:
         monkeypatch.undo()
         yield site
@@ -34,7 +35,15 @@ def record_boots(bmcs):
     return order
 
 
-def test_only_a_new_rollout_takes_a_drained_machine_last(site, slurm):
+@pytest.mark.parametrize(
+    ("release", "level", "old_order"),
+    [
+        pytest.param("TIEBEAM_F9A292D6", 22, NAMES, marks=pytest.mark.older_release),
+        ("TIEBEAM_OLDER", 23, ["c1", "c3", "c2"]),
+    ],
+    ids=["level-22", "level-23"],
+)
+def test_only_a_new_rollout_spares_a_drained_machine(site, slurm, level, old_order):
     cluster = site.cluster
     [node] = cluster.nodes
     bmcs = [site.machine(name, {"scheduler": "slurm"}, ssh=True) for name in NAMES]
@@ -45,14 +54,14 @@ def test_only_a_new_rollout_takes_a_drained_machine_last(site, slurm):
 
     node.program = program("tiebeamd")
     node.restart()
-    wait_for("the new level", lambda: cluster.output("cluster_info")["feature_level"] > 22)
+    wait_for("the new level", lambda: cluster.output("cluster_info")["feature_level"] > level)
     # The job now runs from its beginning at the new level.
     node.restart()
     booting.open()
     cluster.result(job).check()
-    assert order == ["c1", "c2", "c3"]
+    assert order == old_order
 
     order = record_boots(bmcs)
     cluster.output("device_reboot", ROLLING)
-    assert order == ["c1", "c3", "c2"]
+    assert order == ["c1", "c3"]
     assert slurm.reason("c2") == "bad DIMM"

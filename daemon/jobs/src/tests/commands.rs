@@ -146,8 +146,11 @@ fn batches_stop_after_failures() {
 fn a_restart_honours_batch_and_stop_after_failures() {
     let all = ["restart-n11", "restart-n12", "restart-n13"];
     for (more, restarted) in [
-        (json!({}), &all[..]),
-        (json!({"stop_after_failures": 1}), &all[..]),
+        (json!({}), &all[..1]),
+        (json!({"stop_after_failures": 1}), &all[..1]),
+        (json!({"stop_after_failures": 2}), &all[..]),
+        (json!({"batch": "100%"}), &all[..]),
+        (json!({"batch": 1}), &all[..1]),
         (json!({"batch": 1, "stop_after_failures": 1}), &all[..1]),
         (json!({"batch": 1, "stop_after_failures": 2}), &all[..]),
         (json!({"batch": "50%", "stop_after_failures": 1}), &all[..2]),
@@ -166,6 +169,31 @@ fn a_restart_honours_batch_and_stop_after_failures() {
         let left = ended.output.as_object().unwrap().values();
         let left = left.filter(|node| node["result"] == "not_run").count();
         assert_eq!(left, 3 - restarted.len(), "{more}: {}", ended.output);
+    }
+}
+
+#[test]
+fn by_default_a_batch_stops_an_act_at_its_first_failure_but_no_read() {
+    for (job, params, stops) in [
+        ("command_run", json!({"argv": argv()}), true),
+        ("service_start", json!({"service": "web"}), true),
+        ("service_stop", json!({"service": "web"}), true),
+        ("service_list", json!({}), false),
+        ("service_state", json!({"service": "web"}), false),
+        ("log_collect", json!({"services": ["web"]}), false),
+    ] {
+        let mut cluster = Cluster::new();
+        let mut one_by_one = params.clone();
+        one_by_one["batch"] = json!(1);
+        cluster.exec("root", job, one_by_one.clone()).assert_ok();
+        let first = cluster.environment.take_request_keys()[0].clone();
+        cluster.environment.script(&first, Ok(command_record(&first, 11, "failed", "no")));
+        for (params, stops) in [(one_by_one, stops), (params, false)] {
+            let ended = cluster.exec("root", job, params).assert_outcome(Failed, "node 11");
+            let asked = cluster.environment.take_request_keys();
+            assert_eq!(asked.iter().any(|key| key.ends_with("n13")), !stops, "{job}: {asked:?}");
+            assert_eq!(ended.output["13"]["result"] == "not_run", stops, "{job}");
+        }
     }
 }
 
@@ -351,7 +379,7 @@ fn leftover_processes_are_reported_as_a_warning() {
 }
 
 #[test]
-fn an_offline_node_fails_the_job_without_blocking_later_batches() {
+fn an_offline_node_stops_later_batches_only_if_its_command_may_have_begun() {
     let mut cluster = Cluster::new();
     let away = JobError::NotRun("was offline, and nothing was begun there".to_owned());
     cluster.environment.script("run-n11", Err(away));
@@ -360,11 +388,22 @@ fn an_offline_node_fails_the_job_without_blocking_later_batches() {
         cluster.exec("root", "command_run", run.clone()).assert_outcome(Failed, "was offline");
     assert_eq!(ended.output["11"]["result"], "not_run");
     assert_eq!(ended.output["13"]["result"], "ok");
+    // A limit that the caller gives counts every failure.
+    cluster.environment.take_requests();
+    let limited = json!({"argv": argv(), "batch": 1, "stop_after_failures": 1});
+    let ended = cluster.exec("root", "command_run", limited).assert_outcome(Failed, "was offline");
+    assert_eq!(ended.output["13"]["result"], "not_run");
+    // The command may be what has taken this node down.
     let silent = JobError::Silent("went offline".to_owned());
     cluster.environment.script("run-n11", Err(silent));
     cluster.environment.take_requests();
     let ended =
         cluster.exec("root", "command_run", run).assert_outcome(Indeterminate, "went offline");
+    assert_eq!(ended.output["13"]["result"], "not_run");
+    cluster.environment.take_requests();
+    let patient = json!({"argv": argv(), "batch": 1, "stop_after_failures": 2});
+    let ended =
+        cluster.exec("root", "command_run", patient).assert_outcome(Indeterminate, "went offline");
     assert_eq!(ended.output["13"]["result"], "ok");
 }
 

@@ -7,17 +7,12 @@ import subprocess
 
 import pytest
 
-from lab.cluster import PATIENCE, need, own_address, program, wait_for
+from lab.cluster import PATIENCE, own_address, program, wait_for
 from lab.fleet import Fleet, assert_stopped_at, counts, unfolded
-from lab.network import private_network
+from lab.network import drop_pings, private_network
 from lab.site import open_site
 
 IMPATIENT = {"up_s": 1}
-DROP_PINGS = """
-add table ip pings
-add chain ip pings input { type filter hook input priority 0; }
-add rule ip pings input icmp type echo-request drop
-"""
 
 
 @contextlib.contextmanager
@@ -125,8 +120,7 @@ def test_a_lost_ping_stops_an_update_and_power_alone_is_a_warning(tmp_path_facto
         fleet = Fleet(site)
         bad, following = fleet.machines(2, ["BIOS"], device=IMPATIENT)
         with in_self_test(fleet, bad) as job:
-            rules = DROP_PINGS.encode()
-            subprocess.run([need("nft"), "-f", "-"], input=rules, check=True, timeout=PATIENCE)
+            drop_pings()
         assert_stopped_at(fleet, job, bad, following)
         del following.host.resource["BootProgress"]
         result = site.cluster.exec("device_reboot", devices=following.name).check()

@@ -4,7 +4,7 @@ import pytest
 from bmc_simulator.tree import CHASSIS, POWER, ROOT, TASKS, collection, link
 
 from lab.bmcs import Idrac
-from lab.fleet import assert_declined, counts
+from lab.fleet import assert_declined, counts, unfolded
 
 SUBSYSTEM = f"{CHASSIS}/PowerSubsystem"
 
@@ -134,17 +134,27 @@ def test_a_failed_power_supply_declines_an_update_but_no_action(fleet, cluster, 
     cluster.output("device_power", devices=bmc.name, to="off")
 
 
-def test_the_holder_is_warned_of_the_hold(fleet, cluster):
-    lent, _ = fleet.machines(2)
+def test_the_holder_updates_a_machine_only_by_naming_it_alone(fleet, cluster):
+    lent, free = fleet.machines(2)
     cluster.output("device_hold", devices=lent.name, why="on loan")
-    for job, params in [
-        ("firmware_update", fleet.selection()),
-        ("device_power", {"devices": fleet.devices, "to": "off"}),
-        ("device_power", {"devices": lent.name, "to": "off"}),
-    ]:
-        warnings = str(cluster.exec(job, params).check().warnings)
-        assert lent.name in warnings and "held by" in warnings, params
-    assert lent.host.power == "Off"
+    assert "on loan" in unfolded(fleet.plan(), "why")[lent.name, "PSU"]
+    result = fleet.update().check()
+    assert unfolded(result.output) == {
+        (lent.name, "PSU"): "declined",
+        (free.name, "PSU"): "updated",
+    }
+    assert not lent.posts
+    assert not fleet.update(devices=lent.name).check().warnings
+    assert lent.versions == {"PSU": "2.0"}
+
+
+def test_an_update_skips_a_machine_that_is_held_after_its_plan(fleet, cluster):
+    lent, free = fleet.machines(2)
+    plan = fleet.plan()["plan"]
+    cluster.output("device_hold", devices=lent.name, why="on loan")
+    result = cluster.exec("firmware_update", plan=plan).check()
+    assert lent.name in str(result.warnings) and not lent.posts
+    assert free.versions == {"PSU": "2.0"}
 
 
 def test_a_strict_hold_stops_its_holder_too(fleet, cluster):

@@ -66,7 +66,7 @@ def test_what_was_drained_and_held_before_stays_so(fleet, slurm, compute):
     slurm.drain(compute.name, "ib link flap")
     fleet.cluster.output("device_hold", devices=compute.name, why="on the bench")
     before = fleet.site.held(compute.name)
-    fleet.update().check()
+    fleet.update(devices=compute.name).check()
     assert (slurm.state(compute.name), slurm.reason(compute.name)) == ("drained", "ib link flap")
     assert fleet.site.held(compute.name) == before and compute.versions == {"BIOS": "2.0"}
 

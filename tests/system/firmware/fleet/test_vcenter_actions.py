@@ -4,7 +4,9 @@ import pytest
 import tiebeam
 
 from lab.cluster import own_address, wait_for
-from lab.fleet import assert_declined, assert_stopped_at
+from lab.fleet import Fleet, assert_declined, assert_stopped_at
+from lab.network import drop_pings, drop_port, private_network
+from lab.site import open_site
 from lab.vcenter import PORT, open_vcenter
 
 ROLLING = {"drain": True, "resume": True}
@@ -70,14 +72,37 @@ def test_a_host_that_vcenter_does_not_reach_can_be_reset(cluster, vcenter, esx):
     assert esx.host.resets == ["ForceRestart"]
 
 
-@pytest.mark.long
-def test_an_unreachable_vcenter_warns_and_declines_only_a_drain(fleet, cluster, vcenter):
-    gone = {"address": f"{own_address()}:{PORT}", "credential": "vc1", "pin": f"sha256:{0:064}"}
-    cluster.output("vcenter_set", gone, name="gone")
-    esx = fleet.machine(ssh=True, device={"host": "gone/esx"})
-    assert "vCenter" in str(cluster.exec("device_reboot", devices=esx.name).check().warnings)
+def silent_vcenter(fleet):
+    """The fields of a host whose vCenter has an address at which nothing listens."""
+    gone = {"address": f"{own_address()}:{PORT}", "credential": "bmc", "pin": f"sha256:{0:064}"}
+    fleet.cluster.output("vcenter_set", gone, name=fleet.model)
+    return {"host": f"{fleet.model}/esx"}
+
+
+def test_a_running_host_of_a_silent_vcenter_needs_busy(fleet, cluster):
+    esx = fleet.machine(ssh=True, device=silent_vcenter(fleet))
+    for job, more in [("device_reboot", {}), ("device_power", {"to": "reset"})]:
+        result = cluster.exec(job, more, devices=esx.name)
+        assert_declined(result, "vCenter")
+        assert "busy" in result.description, result
     assert_declined(cluster.exec("device_reboot", ROLLING, devices=esx.name), "vCenter")
+    assert not esx.host.resets
+    cluster.output("device_reboot", devices=esx.name, busy=True)
     assert esx.host.resets == ["ssh"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("request_sent", ["On", "ForceRestart"], ids=["off", "hung"])
+def test_a_dead_host_of_a_silent_vcenter_is_restarted(tmp_path_factory, request_sent):
+    with private_network(), open_site(tmp_path_factory.mktemp("s")) as site:
+        drop_pings()
+        fleet = Fleet(site)
+        esx = fleet.machine(ssh=True, device=silent_vcenter(fleet))
+        esx.host.at_boot = [drop_port(esx.host.ssh["port"])]
+        if request_sent == "On":
+            esx.host.lose_power()
+        site.cluster.output("device_reboot", devices=esx.name)
+    assert esx.host.resets == [request_sent]
 
 
 @pytest.mark.long

@@ -11,6 +11,7 @@ from lab.sshd import write_script
 ROLLING = {"drain": True, "resume": True, "batch": 1, "stop_after_failures": 1}
 # The reason with which Slurm sets a machine down after `SlurmdTimeout`.
 SILENT = "Not responding"
+LEAK = "leak, do not power on"
 
 
 def roll(fleet, **more):

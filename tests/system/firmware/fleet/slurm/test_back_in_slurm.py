@@ -164,6 +164,7 @@ def test_a_health_check_that_keeps_reasons_stops_a_rollout(fleet, cluster, compu
 def test_a_persons_drain_fails_a_machine_only_after_its_resume(fleet, cluster, compute, rollout):
     slurm, resumed, known = compute(2)
     slurm.drain(known.name, "bad DIMM")
+    fleet.devices = f"{resumed.name},group:sinfo"
     booting, job = known.gate("post"), rollout(fleet)
     booting.wait()
     slurm.drain(resumed.name, "loud fan")
@@ -258,8 +259,9 @@ def test_a_rollout_warns_if_slurm_does_not_answer(fleet, compute, shared, tmp_pa
 def test_a_reason_from_before_only_warns(fleet, cluster, compute):
     slurm, known, following = compute(2)
     slurm.drain(known.name, "bad DIMM")
+    fleet.devices = f"{following.name},group:sinfo"
     assert "bad DIMM" in str(cluster.result(roll(fleet)).check().warnings)
-    assert (slurm.reason(known.name), following.host.boots) == ("bad DIMM", 1)
+    assert (slurm.reason(known.name), known.host.boots, following.host.boots) == ("bad DIMM", 1, 1)
 
 
 @pytest.mark.long

@@ -40,12 +40,13 @@ def test_a_plain_reboot_says_how_the_machine_returns(fleet, cluster, compute):
 
 
 @pytest.mark.long
-def test_a_plain_reboot_prints_no_command_that_lifts_a_persons_drain(fleet, cluster, compute):
+def test_a_plain_reboot_prints_no_command_that_lifts_a_persons_drain(cluster, compute):
     slurm, known, healthy = compute(2)
     slurm.drain(known.name, "bad DIMM")
     alone = str(cluster.exec("device_reboot", devices=known.name).check().warnings)
     assert "bad DIMM" in alone and "scontrol" not in alone, alone
-    warnings = cluster.exec("device_reboot", devices=fleet.devices).check().warnings
+    both = f"{healthy.name},group:sinfo"
+    warnings = cluster.exec("device_reboot", devices=both).check().warnings
     (command,) = [line for line in warnings if "scontrol" in line]
     assert f"nodename='{healthy.name}' " in command and "bad DIMM" in str(warnings), warnings
 

@@ -7,6 +7,7 @@ import pytest
 import tiebeam
 
 from firmware.fleet.slurm.rollouts import (
+    LEAK,
     ROLLING,
     SILENT,
     both_rollouts,
@@ -14,9 +15,7 @@ from firmware.fleet.slurm.rollouts import (
     roll,
 )
 from lab.cluster import PATIENCE, wait_for
-from lab.fleet import assert_declined
-
-LEAK = "leak, do not power on"
+from lab.fleet import assert_declined, unfolded
 
 
 @pytest.mark.long
@@ -39,7 +38,7 @@ def test_idle_machines_go_first_and_a_new_master_keeps_that_order(fleet, cluster
 
 @pytest.mark.long
 @both_rollouts
-def test_an_earlier_jobs_drain_goes_first_and_a_dead_machine_last(fleet, cluster, compute, rollout):
+def test_an_earlier_jobs_drain_goes_first_and_a_persons_never(fleet, cluster, compute, rollout):
     slurm, dead, busy, idle, earlier = compute(4)
     slurm.kill(dead.name)
     slurm.down(dead.name, "waits for a part")
@@ -51,7 +50,7 @@ def test_an_earlier_jobs_drain_goes_first_and_a_dead_machine_last(fleet, cluster
         job = rollout(fleet)
         slurm.wait_for(busy.name, "draining")
     cluster.result(job).check()
-    assert order == [earlier.name, idle.name, busy.name, dead.name]
+    assert order == [earlier.name, idle.name, busy.name] and not dead.host.resets
 
 
 @pytest.mark.long
@@ -83,13 +82,15 @@ def preview(client, devices):
 
 
 @pytest.mark.long
-def test_a_dry_run_and_a_plan_show_slurms_reason(fleet, cluster, compute):
+def test_a_dry_run_and_a_plan_show_slurms_reason(fleet, compute):
     slurm, wet, healthy = compute(2)
     slurm.down(wet.name, LEAK)
     lines = preview(fleet.client, fleet.devices)
     assert LEAK in lines[wet.name] and "Slurm" not in lines[healthy.name], lines
-    (warning,) = cluster.exec("firmware_update", fleet.selection()).check().warnings
-    assert warning.startswith(f"{wet.name}: ") and LEAK in warning
+    assert "declined" in lines[wet.name], lines
+    plan = fleet.plan()
+    assert unfolded(plan) == {(wet.name, "BIOS"): "declined", (healthy.name, "BIOS"): "ready"}
+    assert LEAK in unfolded(plan, "why")[wet.name, "BIOS"]
 
 
 def test_group_sinfo_selects_or_spares_the_machines_with_a_reason(fleet, cluster, compute):
@@ -106,24 +107,23 @@ def test_group_sinfo_selects_or_spares_the_machines_with_a_reason(fleet, cluster
 
 
 @pytest.mark.long
-def test_group_sinfo_names_what_it_spares_and_keeps_an_earlier_jobs_drain(fleet, cluster, compute):
+def test_leaving_out_group_sinfo_keeps_an_earlier_jobs_drain(fleet, cluster, compute):
     slurm, wet, earlier = compute(2)
     slurm.down(wet.name, LEAK)
     slurm.drain(earlier.name, "tiebeam job 1.5")
     result = cluster.exec("device_reboot", ROLLING, devices=f"{fleet.devices},!group:sinfo").check()
-    assert list(result.warnings) == [f"{wet.name}: left out by `!group:sinfo`"]
+    assert list(result.output) == [earlier.name] and not result.warnings, result
     assert (wet.host.resets, earlier.host.boots, slurm.word(earlier.name)) == ([], 1, "idle")
 
 
 @pytest.mark.long
-def test_only_group_sinfo_needs_an_answer_from_slurm(fleet, cluster, compute):
+def test_group_sinfo_needs_an_answer_from_slurm(fleet, cluster, compute):
     slurm, bmc = compute(1)
     slurm.kill("slurmctld")
     others = f"{fleet.devices},!group:sinfo"
     for job in [cluster.start("device_reboot", devices=others), fleet.begin(devices=others)]:
         assert_declined(cluster.result(job), "needs an answer from Slurm")
     assert (bmc.host.resets, bmc.posts) == ([], [])
-    cluster.output("device_reboot", devices=fleet.devices)
 
 
 def test_group_sinfo_takes_no_permit_to_a_foreign_device(fleet, cluster, compute):

@@ -1,16 +1,16 @@
-"""An update warns of the machines that Slurm's power saving may switch off."""
+"""An update declines the machines that Slurm's power saving may switch off."""
 
 import pytest
 
 from firmware.fleet.slurm.rollouts import rewritten, update
-from lab.fleet import names_in
+from lab.fleet import counts, unfolded
 
 POWER_SAVING = "SuspendProgram=/bin/true\nResumeProgram=/bin/true\nSuspendTimeout=1\n"
 
 
 @pytest.mark.long
 def test_an_update_warns_if_power_saving_hides_a_missing_slurmd(fleet, cluster, compute):
-    slurm, hidden, awake = compute(2, POWER_SAVING + "SuspendTime=3600")
+    slurm, hidden, awake = compute(2, POWER_SAVING + "SuspendTime=3600\nSuspendExcNodes={n}[1-2]")
     booting, job = hidden.gate("post"), update(fleet)
     booting.wait()
     slurm.kill(hidden.name)
@@ -26,23 +26,29 @@ def test_an_update_warns_if_power_saving_hides_a_missing_slurmd(fleet, cluster, 
     assert not fleet.site.held(hidden.name) and slurm.word(awake.name) == "idle"
 
 
-def warned_of_power_saving(fleet):
-    """The numbers of the machines that a plan's warning names."""
-    warnings = fleet.cluster.exec("firmware_update", fleet.selection()).check().warnings
-    text = " ".join(warning for warning in warnings if "SuspendExcNodes" in warning)
-    assert not text or "SuspendExcStates=DRAIN" in text
-    lists = [word.strip(".,:;") for word in text.split() if word.startswith(f"{fleet.model}-")]
-    return [int(name[-1]) for hosts in lists for name in names_in(hosts)]
+def declined_for_power_saving(fleet):
+    """The numbers of the machines that a plan declines. All others must be ready."""
+    plan, numbers = fleet.cluster.exec("firmware_update", fleet.selection()).output, []
+    results, reasons = unfolded(plan), unfolded(plan, "why")
+    for number, bmc in enumerate(fleet.bmcs, 1):
+        result, why = results[bmc.name, "BIOS"], reasons[bmc.name, "BIOS"]
+        if result != "ready":
+            assert result == "declined", plan
+            assert "SuspendExcStates=DRAIN" in why and "SuspendExcNodes" in why, why
+            numbers.append(number)
+    return numbers
 
 
-def test_a_plan_names_the_machines_that_slurm_may_switch_off(fleet, compute):
-    compute(2, POWER_SAVING + "SuspendTime=3600\nSuspendExcNodes={n}1")
-    assert warned_of_power_saving(fleet) == [2]
+def test_a_machine_that_slurm_may_switch_off_gets_no_image(fleet, compute):
+    _, exempt, exposed = compute(2, POWER_SAVING + "SuspendTime=3600\nSuspendExcNodes={n}1")
+    assert declined_for_power_saving(fleet) == [2]
+    assert counts(fleet.update().output) == {"updated": 1, "declined": 1}
+    assert exempt.versions == {"BIOS": "2.0"} and not exposed.posts
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("settings", "warned"),
+    ("settings", "declined"),
     [
         ("", []),
         ("PartitionName=eco Nodes={n}2 Hidden=YES SuspendTime=3600", [2]),
@@ -53,18 +59,18 @@ def test_a_plan_names_the_machines_that_slurm_may_switch_off(fleet, compute):
     ],
     ids=["no-time", "partition", "range", "count", "exempt-partition", "infinite"],
 )
-def test_a_plan_follows_slurms_settings_for_power_saving(fleet, compute, settings, warned):
+def test_a_plan_follows_slurms_settings_for_power_saving(fleet, compute, settings, declined):
     compute(2, POWER_SAVING + settings)
-    assert warned_of_power_saving(fleet) == warned
+    assert declined_for_power_saving(fleet) == declined
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("states", "warned"), [("DOWN", [1]), ("down,drain", [])])
-def test_a_plan_knows_the_exempt_states(fleet, compute, shared, states, warned):
+@pytest.mark.parametrize(("states", "declined"), [("DOWN", [1]), ("down,drain", [])])
+def test_a_plan_knows_the_exempt_states(fleet, compute, shared, states, declined):
     compute(1, POWER_SAVING + "SuspendTime=3600")
     line = f"SuspendExcStates        = {states}"
     with rewritten(shared, "scontrol", f"/^SuspendExcStates/d; /^SuspendExcParts/a {line}"):
-        assert warned_of_power_saving(fleet) == warned
+        assert declined_for_power_saving(fleet) == declined
 
 
 @pytest.mark.long
