@@ -6,6 +6,7 @@
 
 mod api_tokens;
 mod costly;
+mod teams;
 
 use super::principals::{AccessLevel, PrincipalFixture, TestPrincipal, job_exec_params};
 use super::protocols::{FORMS, Outcome, ProtocolForm, RpcTestSession};
@@ -156,7 +157,7 @@ const JOBS: [(&str, JobAccess); 187] = [
     ("config_delete", JobAccess::Administrators),
     ("config_diff", JobAccess::Administrators),
     ("config_get", JobAccess::Administrators),
-    ("config_log", JobAccess::Administrators),
+    ("config_log", JobAccess::OrGroups(&["auditor"])),
     ("config_merge", JobAccess::Administrators),
     ("config_move", JobAccess::Administrators),
     ("config_revert", JobAccess::Everybody),
@@ -291,6 +292,7 @@ const JOBS: [(&str, JobAccess); 187] = [
     ("st_volume_list", JobAccess::OrGroups(&["exastoradm", "exadbadm"])),
     ("template_apply", JobAccess::Administrators),
     ("template_list", JobAccess::Administrators),
+    // A permit can also allow `retry`: see `services/test_turns.py`.
     ("template_release", JobAccess::Administrators),
     ("template_remove", JobAccess::Administrators),
     ("template_servers", JobAccess::Administrators),
@@ -305,7 +307,7 @@ const JOBS: [(&str, JobAccess); 187] = [
     ("user_ldap_remove", JobAccess::Administrators),
     ("user_ldap_set", JobAccess::Administrators),
     ("user_ldap_test", JobAccess::Administrators),
-    ("user_list", JobAccess::Administrators),
+    ("user_list", JobAccess::OrGroups(&["auditor"])),
     ("user_modify", JobAccess::Administrators),
     ("user_oidc_remove", JobAccess::Administrators),
     ("user_oidc_set", JobAccess::Administrators),

@@ -28,7 +28,7 @@ from lab.browser import (
 )
 from lab.buckets import add_bucket
 from lab.cluster import PASSWORD, wait_for
-from lab.servers import report
+from lab.servers import report, tried
 from lab.watchers import Service
 
 # The address of each page, and a text that comes with its last values.
@@ -103,6 +103,9 @@ def add_entries(cluster):
         for number in range(1, 7):
             fields = {2: {"error": "verify ended with status 1"}, 6: {"tried": None}}
             report(service, f"shop{number:02}", template="shop", **fields.get(number, {}))
+        broke = f"{tried(service.connect().values().result())}:0"
+        report(service, "wiki01", template="wiki", batch="1", error="check failed", broke=broke)
+        report(service, "wiki02", template="wiki", batch="1", tried=None)
         report(service, MARKUP, template=MARKUP, error=MARKUP)
 
 
@@ -175,6 +178,7 @@ def test_the_page_of_templates_lists_servers_as_text(page):
     servers = card(page, "Servers")
     expect(row(servers, "shop02")).to_contain_text(re.compile("failing.*verify ended", re.S))
     expect(row(servers, "shop06")).to_contain_text("behind")
+    expect(row(servers, "wiki02")).to_contain_text(re.compile("behind.*held up by wiki01", re.S))
     expect(row(servers, "current").get_by_role("cell", name="4", exact=True)).to_be_visible()
     expect(row(servers, MARKUP)).to_be_visible()
     expect(servers.locator("img")).to_have_count(0)

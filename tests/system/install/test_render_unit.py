@@ -121,6 +121,37 @@ def test_the_example_gives_up_a_taken_port_and_starts_nginx(machine):
     machine.wait_for_status("shop")
 
 
+def test_two_units_take_turns_and_a_taken_port_is_reverted(machine):
+    """A copy of the unit, with another name and state, stands for a second server."""
+    machine.run("""sed 's|%S/tiebeam-render|/var/lib/twin --var name=twin|' \\
+        /lib/systemd/system/tiebeam-render@.service >/etc/systemd/system/tiebeam-render@twin.service
+        systemctl daemon-reload""")
+    template = yaml.safe_load(block("render", "reads:")) | {"name": "turns"}
+    machine.watch("first", template)
+    machine.wait_for_status("first")
+    gate = ["sh", "-c", "while grep -q wait /srv/twin && [ -e /srv/hold ]; do sleep 0.1; done"]
+    machine.watch("twin", greeting_in("/srv/twin") | {"name": "turns", "verify": gate})
+    machine.wait_for_status("twin")
+
+    said = machine.run(
+        f"! tiebeam config set app/shop/port {TAKEN_PORT} --confirm-within 10m --wait 2>&1"
+    )
+    assert "has failed with this change: `verify`" in said and "The change is reverted." in said
+    assert machine.run("tiebeam config get app/shop/port") == "8080"
+    machine.wait_for_status("first")
+    machine.wait_until_served(8080, "hello")
+
+    machine.run("touch /srv/hold; systemctl kill --signal STOP tiebeam-render@first")
+    machine.set("shop/greeting", "wait")
+    machine.wait_for_output("cat /srv/twin", "wait")
+    machine.run("systemctl kill --signal CONT tiebeam-render@first")
+    machine.wait_for_status("first", "waiting for its turn")
+    machine.wait_until_served(8080, "hello")
+    machine.run("systemctl stop tiebeam-render@twin")
+    machine.wait_until_served(8080, "wait")
+    machine.run("rm /srv/hold")
+
+
 def test_an_undo_lets_nginx_start_again_although_its_reload_cannot(machine):
     template = yaml.safe_load(block("render", "reads:"))
     machine.watch("undo", template | {"reload": ["systemctl", "reload", "nginx"], "verify": []})

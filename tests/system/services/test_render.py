@@ -310,7 +310,7 @@ def test_only_a_secret_needs_the_right_to_reveal(cluster, tmp_path):
     assert_untouched(server)
 
 
-def test_a_secret_is_revealed_only_when_it_has_changed(server, cluster):
+def test_a_reveal_is_recorded_only_when_the_secret_has_changed(server, cluster):
     server.write_template("{{ VALUE.port }} {{ VALUE.all['a/b'][0] }}")
     secrets = {"additionalProperties": {"secret": True}}
     mark_secret(cluster, server.service.path, {"properties": {"all": secrets}})
@@ -323,11 +323,12 @@ def test_a_secret_is_revealed_only_when_it_has_changed(server, cluster):
             watcher.wait_for_log("changed:", steps)
     assert server.reloads()[1:] == ["1 old", "2 old", "3 old", "3 new"]
 
-    def jobs():
-        return list(cluster.client.job_history(user=server.service.name))
+    def records():
+        return [it.get("audit") for it in cluster.client.history(user=server.service.name)]
 
-    wait_for("the records", lambda: len(jobs()) >= 2)
-    assert len(jobs()) == 2
+    wait_for("the records", lambda: records().count("secret_read") >= 2)
+    assert records().count("secret_read") == 2
+    assert not list(cluster.client.job_history(user=server.service.name))
 
 
 def test_no_secret_is_printed(server):

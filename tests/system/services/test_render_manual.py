@@ -36,10 +36,11 @@ class Shop:
         shutil.copy(cluster.ca_file, folder / "tiebeam")
         (folder / "tiebeam/render/shop.yaml").write_text(self.block("yaml"))
         (folder / "tiebeam/render.env").write_text(self.block("ini"))
-        load, once, enable = re.findall(r"^\$ (.*)", self.block("text"), re.M)
+        first_run = self.block("text", "$ set -a")
+        load, once, enable = re.findall(r"^\$ (.*)", first_run, re.M)
         once += f" --state {folder}/tiebeam-render"
         printed = printed_by("sh", "-ec", f"{load}; {once}", env=self.environment)
-        assert f"\n{printed}$ {enable}" in self.block("text")
+        assert f"\n{printed}$ {enable}" in first_run
         unit = self._localized("etc/systemd/tiebeam-render@.service")
         start = re.search(r"^ExecStart=/usr/bin/(.*)", unit, re.M)[1]
         start = start.replace("%i", enable.partition("@")[2]).replace("%S", str(folder))
@@ -70,10 +71,9 @@ class Shop:
         text = re.sub(r"(--settle|--splay) \d+s", r"\1 0s", text)
         return text.replace("listen ", f"listen {self.host}:").replace("localhost", self.host)
 
-    def block(self, language):
-        return re.search(
-            f"```{language}\n(.*?)```", self._localized("daemon/docs/render.md"), re.S
-        )[1]
+    def block(self, language, start=""):
+        page = self._localized("daemon/docs/render.md")
+        return re.search(f"```{language}\n({re.escape(start)}.*?)```", page, re.S)[1]
 
     def administer(self, script):
         environment = self.environment | self.cluster.cli_environment()

@@ -6,14 +6,17 @@ TIEBEAM_RENDERERS is their number, 200 by default.
 import contextlib
 import os
 import re
+import signal
+import statistics
 import time
 from pathlib import Path
 
 import pytest
 import tiebeam
 
-from lab.cluster import PASSWORD, QUICK_ELECTIONS
+from lab.cluster import PASSWORD, QUICK_ELECTIONS, wait_for
 from lab.render import Server, mark_secret
+from lab.turns import assert_stays
 from lab.watchers import Service, wait_for_watchers
 
 
@@ -88,3 +91,70 @@ def test_a_change_reaches_many_servers(make_cluster, tmp_path):
         print(f"seconds from the master's freeze and a change: {last - began:.2f}")
         sizes = sorted(map(private_megabytes, fleet.values()))
         print(f"private memory: median {sizes[count // 2]:.1f} MB, at most {sizes[-1]:.1f} MB")
+
+
+def cpu_ms(cluster):
+    """Reads the daemons' CPU clocks, whose ids are those of `clock_getcpuclockid`."""
+    return 1000 * sum(time.clock_gettime(~node.process.pid << 3 | 2) for node in cluster.nodes)
+
+
+def reconfigure(fleet, **keys):
+    for member in fleet.members:
+        steps = member.watcher.log().count("unchanged:")
+        member.configure(**keys)
+        member.watcher.process.send_signal(signal.SIGHUP)
+        member.watcher.wait_for_log("unchanged:", steps + 1)
+    fleet.wait_until_current()
+    time.sleep(2)
+
+
+def time_a_change(fleet, value):
+    """The seconds until the last file, and the nodes' CPU time until all have reported."""
+    cluster = fleet.service.cluster
+    began, cpu_before = time.time(), cpu_ms(cluster)
+    fleet.service.set(value)
+    for member in fleet.members:
+        member.watcher.wait_until(value, lambda member=member: member.text() == value)
+    time.sleep(2)
+    cpu = cpu_ms(cluster) - cpu_before
+    fleet.wait_until_current()
+    return max(member.file.stat().st_ctime for member in fleet.members) - began, cpu
+
+
+@pytest.mark.bench
+@pytest.mark.timeout(1800)
+def test_many_servers_take_turns(make_cluster, make_fleet):
+    count = int(os.environ.get("TIEBEAM_RENDERERS", "200"))
+    cluster = make_cluster(3, settings=QUICK_ELECTIONS)
+    fleet = make_fleet(Service(cluster), count)
+    fleet.service.set("bad")
+    failed = fleet.wait_until_held_up()
+    assert_stays(lambda: fleet.loaded("bad"), {failed.host}, seconds=15)
+    time_a_change(fleet, "good")
+    print(f"of {count}: a bad value reached 1, a good one {len(fleet.loaded('good'))}")
+
+    rounds = {"25%": [], "100%": []}
+    for number in range(5):
+        for batch, figures in rounds.items():
+            reconfigure(fleet, reload=["true"], verify=["true"], batch=batch)
+            figures.append(time_a_change(fleet, f"{batch} {number}"))
+    medians = []
+    for batch, figures in rounds.items():
+        seconds, cpu = map(sorted, zip(*figures, strict=True))
+        medians.append((statistics.median(seconds), statistics.median(cpu)))
+        print(f"batch {batch}: seconds {[round(it, 2) for it in seconds]}")
+        print(f"batch {batch}: the nodes' CPU ms {[round(it) for it in cpu]}")
+    (seconds, cpu), (plain_seconds, plain_cpu) = medians
+    print(f"median seconds: {seconds:.2f} with turns, {plain_seconds:.2f} without")
+    print(f"median CPU ms: {cpu:.0f} with turns, {plain_cpu:.0f} without: {cpu / plain_cpu:.2f}")
+
+    reconfigure(fleet, batch=1, work="sleep 0.02")
+    fleet.journal.write_text("")
+    began = time.monotonic()
+    fleet.service.set("single")
+    wait_for("a third", lambda: len(fleet.loaded("single")) > count / 3, 600)
+    cluster.master().kill9()
+    wait_for("all", lambda: len(fleet.loaded("single")) == count, 600)
+    seconds, most = time.monotonic() - began, fleet.most_at_once()
+    print(f"batch 1, with the master's death: {seconds:.1f} s, at most {most} at once")
+    assert most == 1

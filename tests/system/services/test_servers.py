@@ -215,13 +215,6 @@ def test_a_wait_ends_with_its_time_or_the_first_failure(cluster, service):
     assert not list(cluster.client.history(name="template_servers"))
 
 
-def test_a_change_with_wait_says_that_it_awaits_no_servers(cluster, service):
-    report(service, "bad", error=FAILURE)
-    said = cluster.cli("config", "set", f"{service.path}/port", "2", "--wait").stderr
-    assert_names(said, "warning", service.path, "not awaited", "tiebeam template servers --wait")
-    assert "servers" not in cluster.cli("config", "set", f"{service.path}2", "2", "--wait").stderr
-
-
 @pytest.mark.long
 def test_a_wait_needs_one_server_and_passes_over_those_that_are_gone(service, tmp_path):
     """Takes long, because in a node's first 45 s a wait expects more servers."""

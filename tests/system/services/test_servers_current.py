@@ -90,7 +90,8 @@ def test_only_a_watcher_that_dies_in_its_installation_fails_the_wait(cluster, se
     gate = "while [ -e ../hold ] && grep -q new a.conf; do touch reached; sleep 0.1; done"
     for host, server in servers.items():
         name = "fatal" if host == "killed" else "shop"
-        server.write_template(name=name, verify=server.shell(gate), timeout_s=HELD_TIMEOUT_S)
+        keys = {"name": name, "batch": "100%", "timeout_s": HELD_TIMEOUT_S}
+        server.write_template(verify=server.shell(gate), **keys)
     with contextlib.ExitStack() as stack:
 
         def watch(host):

@@ -1,29 +1,23 @@
-"""The manual's commands stop a bad value after the first of 200 servers, each with an nginx.
+"""`--confirm-within` with `--wait` stops a bad value at the first of 200 servers with nginx.
 
-They confirm a good one, also if nodes die or servers restart meanwhile.
+A good one reaches all, also if nodes die or servers restart meanwhile.
 
 TIEBEAM_RENDERERS sets another number of servers.
 """
 
 import contextlib
 import os
-import re
 import time
 
 import pytest
 
-from lab.cluster import PATIENCE, QUICK_ELECTIONS, lacking, need, program, wait_for
-from lab.folders import CHECKOUT
+from lab.cluster import PATIENCE, QUICK_ELECTIONS, need, program, wait_for
 from lab.neighbour import serving
 from lab.render import Renderer, Server
 from lab.servers import states
 from lab.watchers import Service
 
-# The number of servers that load a bad value is a limit on the time until its revert.
-pytestmark = [pytest.mark.long, pytest.mark.timed]
 SERVERS = int(os.environ.get("TIEBEAM_RENDERERS", 200))
-SPLAY_S = 60
-LOADS_MAX = 20
 PATH = "app/shop/port"
 # Each value has a log of its own, in which nginx notes that it has loaded it.
 TEXT = """daemon off; pid pid; error_log {{ app.shop.port }}.log notice; events {}
@@ -34,7 +28,7 @@ http { access_log off; server { listen unix:web.sock;
 # A reload returns before nginx serves the new file.
 VERIFY = """get() { curl -s --unix-socket web.sock "$@" localhost; }
 until answer=$(get) && grep -qF "$answer" a.conf; do sleep 0.1; done; get --fail"""
-# Odd values are bad. A good one comes last, so that no watcher still sleeps with a bad one.
+# Odd values are bad.
 CHANGES = [
     (8001, []),
     (8002, []),
@@ -63,10 +57,9 @@ class Web(Server):
             serving(nginx, folder / "nginx.out", str(folder / "web.sock"))
         )
         wait_for("nginx has a pid", lambda: self.text("pid"))
-        named = [need("unshare"), "--uts", "sh", "-ec", 'hostname "$0"; exec "$@"', folder.name]
         # Real servers take no CPU time from the nodes.
         self.watcher = self.running.enter_context(
-            self.watch("--splay", f"{SPLAY_S}s", launcher=["nice", *named])
+            self.watch("--var", f"name={folder.name}", launcher=["nice"])
         )
 
     def restart(self):
@@ -87,23 +80,20 @@ def restart_during_change(servers, value):
         return next((server for server in left if f"{value}.log" in server.text()), None)
 
     while left:
-        server = wait_for("an installation", installing, SPLAY_S + PATIENCE, pause=0.02)
+        server = wait_for("an installation", installing, pause=0.02)
         server.restart()
         left.remove(server)
 
 
-def manuals_wait(job):
-    page = (CHECKOUT / "daemon/docs/render.md").read_text()
-    line = re.search(r"^tiebeam template servers .*--wait.*", page, re.M)[0]
-    return re.sub(r"\d+\.\d+", job, line)
+def start_change(cluster, value, folder):
+    argv = [program("tiebeam"), "config", "set", PATH, str(value), "--confirm-within", "10m"]
+    return Renderer([*argv, "--wait"], cluster.cli_environment(), folder / "log")
 
 
 def change(cluster, value, victims, folder, restarting=()):
-    """Kills one node after the other. The last stays dead until the commands have ended."""
-    environment = cluster.cli_environment() | {"PATH": str(program("tiebeam").parent)}
-    ended = cluster.cli("config", "set", PATH, value, "--confirm-within", "10m")
-    job = re.search(r"confirm (\d+\.\d+)", ended.stdout + ended.stderr)[1]
-    with Renderer(["/bin/sh", "-c", manuals_wait(job)], environment, folder / "log") as commands:
+    """Kills one node after the other. The last stays dead until the command has ended."""
+    with start_change(cluster, value, folder) as command:
+        wait_for("the change", lambda: f"{value}" in command.log(), pause=0.02)
         dead = None
         for victim in victims:
             if dead:
@@ -112,39 +102,70 @@ def change(cluster, value, victims, folder, restarting=()):
             dead = next(it for it in cluster.nodes if (it is master) == (victim == "master"))
             dead.kill9()
         restart_during_change(list(restarting), value)
-        assert commands.process.wait(SPLAY_S + 2 * PATIENCE) == 0
-        assert not cluster.output("cluster_info")["unconfirmed"]
-        assert (cluster.client.config_get(PATH) == value) == (value % 2 == 0)
+        assert command.process.wait(3 * PATIENCE) == value % 2
+    if value % 2 == 0:
+        [waiting] = cluster.output("cluster_info")["unconfirmed"]
+        cluster.cli("confirm", waiting["job"])
+    assert not cluster.output("cluster_info")["unconfirmed"]
+    assert (cluster.client.config_get(PATH) == value) == (value % 2 == 0)
     return dead
 
 
-def test_a_good_value_reaches_all_and_a_bad_one_few(make_cluster, tmp_path):
-    if os.geteuid():
-        lacking("root")
+def wait_until_current(cluster, fleet):
+    wanted = {server.folder.name: "current" for server in fleet}
+    wait_for("all", lambda: states(cluster) == wanted, pause=0.5)
+
+
+def start_fleet(stack, cluster, folder, count):
     need("curl")
-    cluster = make_cluster(3, settings=QUICK_ELECTIONS)
     service = Service(cluster, paths=["app/shop"])
     cluster.client.config_set(PATH, 8000)
-    hosts = [f"web{number:03}" for number in range(SERVERS)]
+    fleet = [Web(stack, service, folder / f"web{number:03}") for number in range(count)]
+    wait_until_current(cluster, fleet)
+    return fleet
 
-    def loads(value):
-        return sum("start worker processes" in server.text(f"{value}.log") for server in fleet)
 
+def loading(fleet, value):
+    return [it.folder.name for it in fleet if "start worker processes" in it.text(f"{value}.log")]
+
+
+def test_a_bad_value_is_reverted_after_the_first_server(make_cluster, tmp_path):
+    cluster = make_cluster()
     with contextlib.ExitStack() as stack:
-        fleet = [Web(stack, service, tmp_path / host) for host in hosts]
-        wait_for("all", lambda: states(cluster) == dict.fromkeys(hosts, "current"), pause=1)
+        fleet = start_fleet(stack, cluster, tmp_path, 4)
+        with start_change(cluster, 8001, tmp_path) as command:
+            assert command.process.wait(PATIENCE) == 1
+            [host] = loading(fleet, 8001)
+            error = f"{host} has failed with this change: `verify` ended with exit status 22"
+            assert error in command.log()
+            assert "The change is reverted. The other 3 servers never loaded it." in command.log()
+        assert cluster.client.config_get(PATH) == 8000
+        wait_until_current(cluster, fleet)
+        cluster.client.config_set(PATH, 8002)
+        wait_until_current(cluster, fleet)
+        assert (loading(fleet, 8001), len(loading(fleet, 8002))) == ([host], 4)
+
+
+@pytest.mark.long
+@pytest.mark.timed
+@pytest.mark.timeout(1800)
+def test_a_good_value_reaches_all_and_a_bad_one_the_first(make_cluster, tmp_path):
+    cluster = make_cluster(3, settings=QUICK_ELECTIONS)
+    with contextlib.ExitStack() as stack:
+        fleet = start_fleet(stack, cluster, tmp_path, SERVERS)
         for value, victims in CHANGES:
             began = time.monotonic()
             dead = change(cluster, value, victims, tmp_path)
-            assert value % 2 or loads(value) == SERVERS
+            assert value % 2 or len(loading(fleet, value)) == SERVERS
             end = "reverted" if value % 2 else "confirmed"
             print(f"{value}, killed {victims}: {end} after {time.monotonic() - began:.1f} s")
             if dead:
                 dead.start()
-        # The commands confirm a value only if their wait has ended with 0.
+            wait_until_current(cluster, fleet)
         change(cluster, WITH_RESTARTS, [], tmp_path, restarting=fleet[::10])
-        assert loads(WITH_RESTARTS) == SERVERS
-        wait_for("all", lambda: states(cluster) == dict.fromkeys(hosts, "current"), pause=1)
-    loaded = {value: loads(value) for value, _ in CHANGES}
+        wait_until_current(cluster, fleet)
+        assert len(loading(fleet, WITH_RESTARTS)) == SERVERS
+    loaded = {value: len(loading(fleet, value)) for value, _ in CHANGES}
     print(f"of {SERVERS} servers have loaded: {loaded}")
-    assert all(0 < count <= LOADS_MAX for value, count in loaded.items() if value % 2)
+    for value, victims in CHANGES:
+        assert value % 2 == 0 or 1 <= loaded[value] <= 1 + victims.count("master")

@@ -28,10 +28,10 @@ def start_backend(server, name):
     (server.folder / f"{name}.up").touch()
 
 
-def new_proxy(service, folder):
+def new_proxy(service, folder, **keys):
     """It has loaded `blue`. Its `verify` tests the backend that its file names."""
     server = Server(service, folder)
-    server.write_template(verify=server.shell('test -e "$(cat a.conf).up"'))
+    server.write_template(verify=server.shell('test -e "$(cat a.conf).up"'), **keys)
     start_backend(server, "blue")
     server.render()
     return server
@@ -75,7 +75,7 @@ def test_a_value_that_still_fails_is_given_up_again(cluster, service, tmp_path):
 @pytest.mark.long
 def test_the_wait_after_a_retry_ends_well(cluster, service, tmp_path):
     """Takes long, because in a node's first 45 s a wait expects more servers."""
-    servers = [new_proxy(service, tmp_path / name) for name in ("web1", "web2")]
+    servers = [new_proxy(service, tmp_path / name, batch="100%") for name in ("web1", "web2")]
     with contextlib.ExitStack() as stack:
         watchers = [
             stack.enter_context(it.watch("--var", f"name={it.folder.name}")) for it in servers

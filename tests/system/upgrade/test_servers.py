@@ -1,5 +1,6 @@
 """`tiebeam render` of a release and of this build, with each other's daemon and files."""
 
+import contextlib
 import signal
 
 import pytest
@@ -9,6 +10,7 @@ from lab.releases import daemon_of, last_release_and
 from lab.render import Server
 from lab.restore import back_up
 from lab.servers import run_wait, states, wait_for_state
+from lab.turns import Fleet
 from lab.watchers import Service
 
 pytestmark = [pytest.mark.long, pytest.mark.released]
@@ -52,6 +54,36 @@ def test_a_released_watcher_reports_to_this_daemon(release, cluster, tmp_path):
     with server.watch() as watcher:
         watcher.wait_for_log("unchanged:")
         follows(server, "four")
+
+
+def test_a_released_watcher_takes_no_turn(older, cluster, tmp_path):
+    with contextlib.ExitStack() as stack:
+        fleet = Fleet(stack, Service(cluster), tmp_path, 2, batch=1)
+        failed = fleet.fail_on_the_first("two")
+        [waiting] = fleet.others(failed)
+        released = fleet.add()
+        released.argv[0] = older.with_name("tiebeam")
+        released.start()
+        fleet.wait_for("current", released)
+        fleet.hold()
+        with fleet.only(waiting):
+            fleet.service.set("three")
+            assert fleet.wait_for_reloads(1) == [waiting]
+        assert fleet.wait_for_reloads(2) == [waiting, released]
+        fleet.let_go()
+        fleet.wait_until_current()
+
+
+def test_these_watchers_take_no_turns_at_a_released_daemon(older, tmp_path):
+    cluster = Cluster(tmp_path, 1)
+    cluster.nodes[0].program = older
+    with cluster, contextlib.ExitStack() as stack:
+        fleet = Fleet(stack, Service(cluster), tmp_path / "fleet", 2, batch=1)
+        fleet.hold()
+        fleet.service.set("two")
+        fleet.wait_for_reloads(2)
+        fleet.let_go()
+        fleet.wait_until_current()
 
 
 def test_this_watcher_reports_to_a_released_daemon_and_through_its_upgrade(older, tmp_path):
