@@ -16,7 +16,6 @@ import tiebeam
 
 from lab.cluster import PASSWORD, QUICK_ELECTIONS, wait_for
 from lab.render import Server, mark_secret
-from lab.turns import assert_stays
 from lab.watchers import Service, wait_for_watchers
 
 
@@ -128,10 +127,11 @@ def test_many_servers_take_turns(make_cluster, make_fleet):
     cluster = make_cluster(3, settings=QUICK_ELECTIONS)
     fleet = make_fleet(Service(cluster), count)
     fleet.service.set("bad")
-    failed = fleet.wait_until_held_up()
-    assert_stays(lambda: fleet.loaded("bad"), {failed.host}, seconds=15)
+    wait_for("a failure", lambda: any(row["held_up_by"] for row in fleet.rows().values()))
+    time.sleep(5)
     time_a_change(fleet, "good")
-    print(f"of {count}: a bad value reached 1, a good one {len(fleet.loaded('good'))}")
+    bad, good = len(fleet.loaded("bad")), len(fleet.loaded("good"))
+    print(f"of {count}: a bad value reached {bad}, a good one {good}")
 
     rounds = {"25%": [], "100%": []}
     for number in range(5):
@@ -157,4 +157,4 @@ def test_many_servers_take_turns(make_cluster, make_fleet):
     wait_for("all", lambda: len(fleet.loaded("single")) == count, 600)
     seconds, most = time.monotonic() - began, fleet.most_at_once()
     print(f"batch 1, with the master's death: {seconds:.1f} s, at most {most} at once")
-    assert most == 1
+    assert (bad, good, most) == (1, count, 1)
