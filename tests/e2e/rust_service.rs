@@ -1,9 +1,10 @@
 //! Tests of what a long-lived program needs from the Rust client: many waits, a cursor for its
-//! events, and a token that is replaced.
+//! events, a token that is replaced, and values that it follows.
 
 use serde_json::{Value, json};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
-use tiebeam::{Client, Error, EventFilter, JobsFilter, StartOptions};
+use tiebeam::{Client, Error, ErrorCode, EventFilter, FollowOptions, JobsFilter, StartOptions};
 use tiebeam_testkit::{PATIENCE, eventually};
 use tiebeam_tests::{Options, TestNode, gauge};
 use tokio::runtime::Runtime;
@@ -112,4 +113,63 @@ fn a_replaced_token_is_read_again() {
     assert!(is_refused(), "the file has the revoked token");
     std::fs::remove_file(node.folder.join("token")).unwrap();
     assert!(is_refused(), "there is no file");
+}
+
+#[derive(Debug, PartialEq, serde::Deserialize)]
+struct Settings {
+    workers: u32,
+    debug: Option<bool>,
+    password: String,
+}
+
+#[test]
+fn follow_values_merges_reveals_waits_and_starts_from_its_cache() {
+    const PATHS: [&str; 2] = ["app/base", "app/prod"];
+    static WARNINGS: Mutex<String> = Mutex::new(String::new());
+    let mut node = TestNode::start(Options::default());
+    let runtime = Runtime::new().unwrap();
+    let client = connect(&node);
+    let set = |node: &TestNode, path: &str, value: Value| {
+        node.output("config_set", json!({"path": path, "value": value}));
+    };
+    let expected =
+        |workers: u32, password: &str| Settings { workers, debug: None, password: password.into() };
+    let wait_for_warning = |words: &str| {
+        eventually("the warning", || WARNINGS.lock().unwrap().contains(words));
+    };
+    let cache = node.folder.join("values");
+    let warn = |text: &str| WARNINGS.lock().unwrap().push_str(text);
+    let options = FollowOptions { reveal: true, cache: Some(cache.clone()), warn };
+    let mut stream = client.follow_values::<Settings>(&PATHS, &options);
+
+    set(&node, "app/base", json!({"workers": 8, "debug": true}));
+    let missing = finish(&runtime, stream.next()).unwrap_err();
+    assert!(missing.to_string().contains("app/prod"), "{missing}");
+    let mark = json!({"path": "app/prod/password", "schema": {"secret": true}});
+    node.output("config_schema_set", mark);
+    set(&node, "app/prod", json!({"debug": null, "password": "first"}));
+    assert_eq!(finish(&runtime, stream.next()).unwrap(), expected(8, "first"));
+    set(&node, "app/base/workers", json!(9));
+    assert_eq!(finish(&runtime, stream.next()).unwrap(), expected(9, "first"));
+
+    let waiting = runtime.spawn(async move { stream.next().await.unwrap() });
+    set(&node, "app/base/workers", json!("many"));
+    wait_for_warning("the last values stay");
+    node.output("config_delete", json!({"path": "app/prod"}));
+    wait_for_warning("nothing at app/prod");
+    set(&node, "app/prod", json!({"workers": 2, "debug": null, "password": "second"}));
+    assert_eq!(finish(&runtime, waiting).unwrap(), expected(2, "second"));
+
+    set(&node, "app/prod/password", json!("third"));
+    node.kill9();
+    let mut stream = client.follow_values::<Settings>(&PATHS, &options);
+    assert_eq!(finish(&runtime, stream.next()).unwrap(), expected(2, "second"));
+    wait_for_warning("is used: revision");
+    node.run();
+    assert_eq!(finish(&runtime, stream.next()).unwrap(), expected(2, "third"));
+
+    node.output("token_revoke", json!({"name": "first"}));
+    let refusal = finish(&runtime, stream.next()).unwrap_err();
+    assert_eq!(refusal.code(), Some(ErrorCode::LoginRequired), "{refusal}");
+    assert!(!cache.exists());
 }

@@ -16,7 +16,7 @@ from lab.pages import DEADLINE_S, Terminal, steps
 
 # The page on databases kills a primary, which the other pages must not see.
 PAGES = ["files", "adding-a-job", "services", "change-control", "feeds", "devices", "firmware"]
-PAGES += ["databases"]
+PAGES += ["environments", "databases"]
 
 
 @pytest.fixture(scope="module")

@@ -128,7 +128,8 @@ def test_each_parameter_with_the_name_of_a_flag_gets_a_hint(cluster, shell, tmp_
         (job, name)
         for job, schema in schemas.items()
         for name in schema["properties"]
-        if name.replace("_", "-") in flags
+        # The schemas with capitals describe results.
+        if job.islower() and name.replace("_", "-") in flags
     }
     # There the flag and the parameter mean the same.
     clashes.remove(("firmware_update", "plan"))

@@ -85,7 +85,9 @@ def methods(cluster):
 
 def jobs(cluster):
     for name, schema in cluster.client.call("rpc.discover")["components"]["schemas"].items():
-        yield name, object_terms(schema)
+        # The names with capitals describe results.
+        if name.islower():
+            yield name, object_terms(schema)
 
 
 def https(cluster):

@@ -40,8 +40,9 @@ class Connection:
         self._table = []
         self.received_bytes = 0
 
-    async def open(self, tls):
-        self._reader, self._writer = await asyncio.open_connection(*self._place, ssl=tls)
+    async def open(self, tls, source=None):
+        options = {"ssl": tls, "local_addr": source and (source, 0)}
+        self._reader, self._writer = await asyncio.open_connection(*self._place, **options)
         settings = _frame(SETTINGS, 0, 0, struct.pack(">HI", INITIAL_WINDOW_SIZE, WINDOW))
         window = _frame(WINDOW_UPDATE, 0, 0, WINDOW.to_bytes(4))
         self._writer.write(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + settings + window)

@@ -64,7 +64,7 @@ def test_later_paths_win_also_over_inherited_variables(service, app):
     service.set({"a": {"X": "a", "Y": "a", "Z": None}, "b": {"X": "b", "Y": None}})
     inherited = {"X": "old", "Y": "old", "Z": "old"}
     app.paths = [f"{service.path}/a", f"{service.path}/b"]
-    assert app.start(**inherited) == {"X": "b", "Y": "a", "Z": "old"}
+    assert app.start(**inherited) == {"X": "b", "Y": "old", "Z": "old"}
     app.paths.reverse()
     assert app.start(**inherited) == {"X": "a", "Y": "a", "Z": "old"}
 
@@ -96,7 +96,7 @@ def test_a_missing_program_is_named(service, app):
     ("value", "flags", "words"),
     [
         ({"max-idle": 1, "max": {"idle": 2}}, [], ["max-idle", "max/idle", "MAX_IDLE"]),
-        ({"port": 1, "Port": 1}, [], ["port", "Port"]),
+        ({"port": 1, "Port": 2}, [], ["port", "Port"]),
         ({"path": "/usr/bin"}, [], ["PATH"]),
         ({"ld": {"library-path": "/usr/lib"}}, [], ["LD_LIBRARY_PATH"]),
         ({"tiebeam.user": "x"}, [], ["TIEBEAM_USER"]),

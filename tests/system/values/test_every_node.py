@@ -10,15 +10,17 @@ import json
 import pytest
 import tiebeam
 
-from lab.cluster import PATIENCE, QUICK_ELECTIONS, wait_for
+from lab.cluster import PASSWORD, PATIENCE, QUICK_ELECTIONS, wait_for
 from lab.render import Server
 from lab.seeds import dice
-from lab.watchers import Service, metrics, wait_for_watchers
+from lab.watchers import POLL_S, Service, digests, metrics, wait_for_watchers
 from network.clients import beside
 from network.distance import open_far_cluster
 from network.nodes import open_cluster, repair
+from values.layers import Layers, production, take
 from values.register import Call, Register, violations
 from values.repeating import repeating
+from values.vault import new_password
 
 
 def add_learner(cluster):
@@ -154,6 +156,69 @@ def fault_of(name, cluster):
     finally:
         master.resume()
         cluster.network.heal()
+
+
+@pytest.mark.parametrize(
+    "fault", ["follower and learner", pytest.param("master", marks=pytest.mark.long)]
+)
+def test_a_revoked_permit_gets_no_secret_from_any_node(cluster, tmp_path, fault):
+    with Layers(cluster, reveal=True) as chat, contextlib.ExitStack() as stack:
+        old, new, loops, polls = chat.add_secret(), new_password(), {}, []
+        for node in cluster.nodes:
+            client = stack.enter_context(chat.client_of([node]))
+            stream = client.follow_values(chat.paths, reveal=True, cache=tmp_path / node.name)
+            assert take(stream) == production(password=old)
+            loops[node] = beside(next, stream)
+            known = digests(chat.connect(node).values().result())
+            polls.append(chat.connect(node).values(POLL_S, known=known, reveal=True, stale=True))
+        wait_for_watchers(cluster, 2 * len(cluster.nodes))
+        with fault_of(fault, cluster) as parted:
+            others = [node for node in cluster.nodes if node not in parted]
+            login = {"user": "admin", "password": PASSWORD, "timeout": PATIENCE, "learn": False}
+            with tiebeam.Client(cluster.master_among(others).url, ca=chat.tls, **login) as admin:
+                admin.exec("permit_revoke", {"permit": chat.permit})
+                admin.config_set(chat.secret, new)
+            # The calls run together, because each may wait for an election.
+            gets = {
+                (node, flags): beside(chat.get, f"{chat.secret}?{flags}", node)
+                for node in cluster.nodes
+                for flags in ("reveal", "reveal&stale", "reveal&stale&raw")
+            }
+            for node in parted:
+                answer = chat.connect(node).values(reveal=True, stale=True).result()
+                assert answer["stale"] and "db7" in str(answer) and old not in str(answer)
+            for (node, flags), get in gets.items():
+                status = get.result(PATIENCE).status_code
+                assert status == (503 if node in parted else 403), (node.name, flags)
+            for node in others:
+                assert isinstance(loops[node].exception(PATIENCE), tiebeam.Forbidden)
+        for node, loop in loops.items():
+            assert isinstance(loop.exception(PATIENCE), tiebeam.Forbidden)
+            assert not (tmp_path / node.name).exists()
+        for poll in polls:
+            text = poll.http.getresponse().read().decode()
+            assert old not in text and new not in text
+
+
+@pytest.mark.long
+def test_follow_values_leaves_a_node_that_is_cut_off_or_starts_from_its_cache(cluster, tmp_path):
+    master, *_, learner = cluster.roles()
+    chat, cache = Layers(cluster, reveal=True), tmp_path / "values"
+    old, new = chat.add_secret(), new_password()
+    with chat.client_of([learner, master]) as client, chat.client_of([learner]) as alone:
+        stream = client.follow_values(chat.paths, reveal=True)
+        assert take(stream) == take(alone.follow_values(chat.paths, reveal=True, cache=cache))
+        waiting = beside(next, stream)
+        wait_for_watchers(cluster, 1, [learner])
+        cluster.network.isolate(learner)
+        cluster.client.config_set(chat.secret, new)
+        assert waiting.result(PATIENCE) == production(password=new)
+        cached = alone.follow_values(chat.paths, reveal=True, cache=cache)
+        assert take(cached) == production(password=old)
+        with chat.client_of([learner, master]) as late:
+            assert take(late.follow_values(chat.paths, reveal=True)) == production(password=new)
+        cluster.network.heal()
+        assert take(cached) == production(password=new)
 
 
 def live_through(fault, cluster, register):

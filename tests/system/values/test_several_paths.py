@@ -145,7 +145,8 @@ def test_bad_arguments_are_named(service):
         ({"paths": [1]}, "paths"),
         ({"known": {service.path: 1}}, "known"),
         ({"stale": "yes"}, "stale"),
-        ({"reveal": True}, "reveal"),
+        ({"reveal": "yes"}, "reveal"),
+        ({"raw": True}, "raw"),
     ]:
         error = service.connect().values(0, **query).reply()["error"]
         assert error["code"] == tiebeam.InvalidArguments.code and word in str(error), query
@@ -191,7 +192,7 @@ def test_the_route(service):
         f"{service.path}/absent": 404,
         service.parent: 403,
         "app/absent": 403,
-        f"{service.path}?reveal": 400,
+        f"{service.path}?nonsense": 400,
     }.items():
         assert service.get(target).status_code == status, target
 

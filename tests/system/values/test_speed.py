@@ -4,14 +4,16 @@ Each watcher has three paths, a TLS connection of its own to one of the nodes, a
 user who may read only those paths. One key of a subtree of 5 KB changes. Tiebeam's watchers repeat
 `values` with its longest wait. etcd's read the three prefixes, and watch them on one gRPC stream.
 
-The second test measures what the reports of `tiebeam render` add, and the time to list them.
+The second test measures what the reports of `tiebeam render` add, and the time to list them. The
+third measures what a secret adds, for watchers that have an address each.
 
-TIEBEAM_WATCHERS is their number, 5,000 by default. In the grown cluster, the watched subtree also
-has a password.
+TIEBEAM_WATCHERS is their number: 5,000 by default, and 1,000 in the third test. In the grown
+cluster, the watched subtree also has a password.
 """
 
 import asyncio
 import contextlib
+import ipaddress
 import itertools
 import json
 import os
@@ -26,6 +28,7 @@ import pytest
 
 from lab.cluster import PASSWORD, PATIENCE, PORT, Cluster, need, own_address
 from lab.neighbour import certificate, printed_by, serving
+from lab.render import mark_secret
 from lab.servers import SILENT_S, tried
 from lab.watchers import POLL_S, Service, digests
 from limits.grown import SCHEMA, SETTINGS, grow
@@ -34,8 +37,12 @@ from values.http2 import Connection, tls_context, varint
 
 pytestmark = [pytest.mark.bench, pytest.mark.timeout(3600)]
 WATCHERS = int(os.environ.get("TIEBEAM_WATCHERS", 5000))
+SECRET_WATCHERS = int(os.environ.get("TIEBEAM_WATCHERS", 1000))
 CHANGES = 20
 REPORT_ROUNDS = 4
+SECRET_ROUNDS = 6
+# A node collects repeated reads for 10 s, and then records them.
+SETTLE_S = 13
 IDLE_S = 10
 # Fewer than a node allows one address at a time.
 HANDSHAKES = 12
@@ -55,6 +62,7 @@ class Tiebeam:
     too_busy = 0
     # For each change. The next wait has one. A splay or a slow command adds a call for another.
     reports = 0
+    reveals = False
 
     def __init__(self, stack, folder):
         self.cluster = stack.enter_context(Cluster(folder, 3, SETTINGS))
@@ -63,16 +71,16 @@ class Tiebeam:
         self._tls = tls_context(self.cluster.ca_file)
 
     async def fill(self):
-        self._token = Service(self.cluster, paths=list(TREES)).token
+        self._token = Service(self.cluster, paths=list(TREES), reveal=self.reveals).token
         self.cluster.client.config_change(set=TREES)
         self.cluster.output("node_wait_ready", nids="all")
 
     async def put(self, key, value):
         await asyncio.to_thread(self.cluster.client.config_set, key, value)
 
-    def connect(self, node):
+    def connect(self, node, source=None):
         headers = {"content-type": "application/json", "authorization": f"Bearer {self._token}"}
-        return Connection(node.host, PORT, headers).open(self._tls)
+        return Connection(node.host, PORT, headers).open(self._tls, source)
 
     async def _values(self, connection, query, seconds):
         call = {"jsonrpc": "2.0", "id": 1, "method": "values", "params": [query, seconds]}
@@ -84,12 +92,12 @@ class Tiebeam:
 
     async def watch(self, connection):
         """Yields once it has the values, and then each answer with a change."""
-        query = {"paths": list(TREES)}
+        query = first = {"paths": list(TREES)} | ({"reveal": True} if self.reveals else {})
         report = {"host": f"web{next(self._hosts):04}", "template": "shop", "silent_s": SILENT_S}
         while True:
             answer = await self._values(connection, query, POLL_S)
             result = json.loads(answer)["result"]
-            query = {"paths": list(TREES), "known": digests(result)}
+            query = first | {"known": digests(result)}
             if self.reports > 1:
                 await self._values(connection, query | {"report": report}, 0)
             if self.reports:
@@ -106,6 +114,29 @@ class GrownTiebeam(Tiebeam):
         self.cluster.output("config_schema_set", path="app/shop", schema=SCHEMA)
         await super().fill()
         self.cluster.client.config_set("app/shop/password", PASSWORD)
+
+
+class SpreadTiebeam(Tiebeam):
+    """Each watcher has an address of its own, because a node records a read for each address."""
+
+    name = "no secret"
+
+    def __init__(self, stack, folder):
+        super().__init__(stack, folder)
+        self._sources = ipaddress.ip_network("127.1.0.0/16").hosts()
+
+    def connect(self, node):
+        return super().connect(node, str(next(self._sources)))
+
+
+class SecretTiebeam(SpreadTiebeam):
+    name = "a secret"
+    reveals = True
+
+    async def fill(self):
+        await super().fill()
+        mark_secret(self.cluster, "app/shop/password")
+        await self.put("app/shop/password", PASSWORD)
 
 
 def message(*fields):
@@ -218,7 +249,8 @@ def used_s(system):
 class Crowd:
     """The watchers of one system."""
 
-    def __init__(self, system):
+    def __init__(self, system, count=WATCHERS):
+        self._count = count
         self._system, self._answers, self._changes = system, asyncio.Queue(), itertools.count()
         self._handshakes = asyncio.Semaphore(HANDSHAKES)
         self.connections = []
@@ -235,14 +267,14 @@ class Crowd:
 
     async def _all_have(self, text):
         async with asyncio.timeout(5 * PATIENCE):
-            for _ in range(WATCHERS):
+            for _ in range(self._count):
                 assert text.encode() in await self._answers.get()
 
     @contextlib.asynccontextmanager
     async def watching(self):
         nodes, began = self._system.nodes, time.monotonic()
         async with asyncio.TaskGroup() as group:
-            tasks = [group.create_task(self._watch(nodes[at % 3])) for at in range(WATCHERS)]
+            tasks = [group.create_task(self._watch(nodes[at % 3])) for at in range(self._count)]
             await self._all_have("")
             print(f"\n{self._system.name}: all watch after {time.monotonic() - began:.1f} s")
             await asyncio.sleep(2)
@@ -250,10 +282,10 @@ class Crowd:
             for task in tasks:
                 task.cancel()
 
-    async def change(self):
+    async def change(self, key="key00"):
         """Returns the time until all have it."""
         began, text = time.monotonic(), marker(next(self._changes))
-        await self._system.put("app/shop/key00", text)
+        await self._system.put(f"app/shop/{key}", text)
         await self._all_have(text)
         seconds = time.monotonic() - began
         # The nodes still read the watchers' next calls, which belong to this change.
@@ -350,3 +382,44 @@ def test_what_the_reports_of_servers_add(tmp_path_factory):
         system = Tiebeam(stack, tmp_path_factory.mktemp("c"))
         asyncio.run(measure_reports(system))
     assert not system.too_busy
+
+
+def secret_reads(system):
+    return [it for it in system.cluster.client.history() if it.get("audit") == "secret_read"]
+
+
+async def measure_secrets(plain, secret):
+    crowds = {system: Crowd(system, SECRET_WATCHERS) for system in (plain, secret)}
+    cases = {
+        "no secret": (plain, "key00"),
+        "a key beside a secret": (secret, "key00"),
+        "the secret itself": (secret, "password"),
+    }
+    used, records = ({name: [] for name in cases} for _ in range(2))
+    for system in crowds:
+        await system.fill()
+    async with crowds[plain].watching(), crowds[secret].watching():
+        await asyncio.sleep(SETTLE_S)
+        idle = {system: await idle_share(system) for system in crowds}
+        first = await asyncio.to_thread(secret_reads, secret)
+        named = sum(it.get("object") == "app/shop" and "token" in it for it in first)
+        print(f"records after the start: {len(first)}, of which {named} name the path and token")
+        # The cases take turns, so that other load meets them alike.
+        for name, (system, key) in [*cases.items()] * SECRET_ROUNDS:
+            old = len(await asyncio.to_thread(secret_reads, system))
+            before_s, began = used_s(system), time.monotonic()
+            await crowds[system].change(key)
+            await asyncio.sleep(SETTLE_S if key == "password" else 0)
+            used[name].append(used_s(system) - before_s - idle[system] * (time.monotonic() - began))
+            records[name].append(len(await asyncio.to_thread(secret_reads, system)) - old)
+    for name, times in used.items():
+        mean, ratio = statistics.mean(times), sum(times) / sum(used["no secret"])
+        each = [round(1000 * it) for it in times]
+        print(f"{name}: {1000 * mean:.0f} CPU ms for a change {each}, ratio {ratio:.2f}")
+        print(f"{name}: records of reads for a change {records[name]}")
+
+
+def test_what_a_secret_adds(tmp_path_factory):
+    with contextlib.ExitStack() as stack:
+        kinds = SpreadTiebeam, SecretTiebeam
+        asyncio.run(measure_secrets(*(it(stack, tmp_path_factory.mktemp("c")) for it in kinds)))
