@@ -219,6 +219,16 @@ fn find_limit_violation(text: &[u8], depth: usize) -> Option<(usize, Reason)> {
 /// The smallest number of digits at which an integer may overflow 64 bits.
 const DIGITS_MIN: usize = 19;
 
+/// Whether each whole number in the value fits a signed 64-bit integer.
+pub fn integers_fit_i64(value: &Value) -> bool {
+    match value {
+        Value::Number(number) => number.is_i64() || number.is_f64(),
+        Value::Array(items) => items.iter().all(integers_fit_i64),
+        Value::Object(map) => map.values().all(integers_fit_i64),
+        Value::Null | Value::Bool(_) | Value::String(_) => true,
+    }
+}
+
 /// Whether the run of digits around `at` is an integer that does not fit into 64 bits. Only the run
 /// and its neighbours are read, so that a text of many runs takes linear time.
 fn is_integer_overflow(text: &[u8], at: usize) -> bool {

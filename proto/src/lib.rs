@@ -13,6 +13,7 @@ pub mod checkpoint;
 pub mod error;
 pub mod jobfile;
 pub mod json;
+pub mod keys;
 pub mod likely_secrets;
 pub mod limits;
 pub mod natural;

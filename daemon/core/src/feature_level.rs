@@ -131,6 +131,8 @@ pub const SERVER_TURNS: u32 = 24;
 /// From this feature level on, a permit outlasts its issuer, and can cover a definition or a
 /// plug-in's job. A record names the team that shares its job.
 pub const TEAMS: u32 = 24;
+/// From this feature level on, `config_set` takes `as_text`, and `config_delete` takes `match`.
+pub const CONSUL_KEYS: u32 = 24;
 
 /// The level of the previous release. Below it a master runs only what an upgrade or a running
 /// service needs, so no other job compares the cluster's level with one up to here.

@@ -14,7 +14,7 @@ use tiebeam_proto::time::Time;
 
 pub const SECTION: &str = "freezes";
 /// The member of a declined job's output that names the freeze.
-pub const OUTPUT_KEY: &str = "freeze";
+pub const OUTPUT_KEY: &str = tiebeam_proto::keys::FREEZE_OUTPUT;
 /// The jobs that no freeze declines.
 pub const WAYS_BACK: [&str; 3] = ["config_undo", "config_rollback", "config_revert"];
 

@@ -6,10 +6,10 @@
 //! from `tls_config`. `http_connection` runs hyper with the timers of `idle_timeout`.
 //! `request::router` checks `origin_check`, `request::credentials` and `request::body` in a fixed
 //! order. `rpc::body` selects the protocol: `json`, `xml` or `confd_rest`. The other endpoints are
-//! in `websocket`, `api_v1`, `fas`, `bucket_endpoint` and `status_endpoints`. `rpc::dispatch` and
-//! `method_table` pass the call to [`service_trait::DaemonApiService`]. `request::audit_details`
-//! collects the details for the call's record, and `http_response` builds the response.
-//! `graceful_shutdown` stops the server.
+//! in `websocket`, `api_v1`, `fas`, `consul`, `bucket_endpoint` and `status_endpoints`.
+//! `rpc::dispatch` and `method_table` pass the call to [`service_trait::DaemonApiService`].
+//! `request::audit_details` collects the details for the call's record, and `http_response` builds
+//! the response. `graceful_shutdown` stops the server.
 //!
 //! Connections from other nodes go to the peer acceptor right after the ClientHello.
 //!
@@ -21,6 +21,7 @@ pub mod bucket_endpoint;
 pub mod bucket_request_types;
 pub mod byte_range;
 pub mod call_memory_limit;
+pub mod consul;
 mod fas;
 pub mod graceful_shutdown;
 pub mod http_connection;

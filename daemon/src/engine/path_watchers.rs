@@ -12,7 +12,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tiebeam_core::apply_effects::{ClusterEvent, ClusterEventBody};
 use tiebeam_core::config::diff::changes_within;
+use tiebeam_core::config::keys::container;
 use tiebeam_core::{ConfigPath, State};
+use tiebeam_proto::keys::KeyMatch;
 use tiebeam_proto::limits::WATCHERS_MAX;
 use tiebeam_proto::{ErrorCode, RpcError};
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, oneshot};
@@ -39,7 +41,14 @@ struct Table {
 
 struct Group {
     path: ConfigPath,
-    sleepers: HashMap<u64, (Cursor, oneshot::Sender<Cursor>)>,
+    sleepers: HashMap<u64, Interest>,
+}
+
+struct Interest {
+    seen: Cursor,
+    /// Below the group's path, only the paths that begin with this text concern the sleeper.
+    prefix: Option<ConfigPath>,
+    wake: oneshot::Sender<Cursor>,
 }
 
 /// Leaves the table when it is dropped, and moves the watcher's cursor past the unrelated events.
@@ -93,6 +102,19 @@ impl PathWatchers {
     /// Returns when an event after `cursor` may concern `path`, or somebody's rights have changed.
     /// The cursor advances even if the future is dropped.
     pub async fn changed(&self, engine: &Engine, path: &ConfigPath, cursor: &mut Cursor) {
+        self.matches_changed(engine, path, KeyMatch::Key, cursor).await;
+    }
+
+    /// As `changed`, for the keys that match `path` by this rule.
+    pub async fn matches_changed(
+        &self,
+        engine: &Engine,
+        path: &ConfigPath,
+        rule: KeyMatch,
+        cursor: &mut Cursor,
+    ) {
+        let prefix = (rule == KeyMatch::Prefix).then(|| path.clone());
+        let path = &container(path, rule);
         let (wake, woken) = oneshot::channel();
         let id = {
             let table = &mut *self.table.lock();
@@ -109,7 +131,7 @@ impl PathWatchers {
                 .entry(path.clone())
                 .or_insert_with(new)
                 .sleepers
-                .insert(table.last_id, (*cursor, wake));
+                .insert(table.last_id, Interest { seen: *cursor, prefix, wake });
             table.last_id
         };
         let mut sleeper = Sleeper { table: &self.table, path, id, cursor, woken };
@@ -140,12 +162,16 @@ impl Table {
         scope.overlaps_in(&self.by_path).map(|group| group.path.clone()).collect()
     }
 
-    /// Wakes the sleepers of these paths that have not seen `event`.
-    fn wake(&mut self, paths: &BTreeSet<ConfigPath>, event: Cursor) {
+    /// Wakes the sleepers of these paths that have not seen `event`, whose changes `scope` covers.
+    fn wake(&mut self, paths: &BTreeSet<ConfigPath>, event: Cursor, scope: &ConfigPath) {
+        let concerns = |prefix: &ConfigPath| {
+            scope.covers(prefix) || scope.as_str().starts_with(prefix.as_str())
+        };
+        let is_due = |it: &Interest| it.seen < event && it.prefix.as_ref().is_none_or(concerns);
         for path in paths {
             let Some(group) = self.by_path.get_mut(path) else { continue };
-            for (_, (_, sleeper)) in group.sleepers.extract_if(|_, (seen, _)| *seen < event) {
-                let _ = sleeper.send(self.matched);
+            for (_, sleeper) in group.sleepers.extract_if(|_, it| is_due(it)) {
+                let _ = sleeper.wake.send(self.matched);
             }
             if group.sleepers.is_empty() {
                 self.by_path.remove(path);
@@ -162,7 +188,7 @@ fn match_page(engine: &Engine, have_rights_changed: bool) -> bool {
     if page.gap.is_some() || have_rights_changed {
         let mut table = table.lock();
         let all = table.paths_near(&ConfigPath::root());
-        table.wake(&all, (u64::MAX, 0));
+        table.wake(&all, (u64::MAX, 0), &ConfigPath::root());
         return true;
     }
     for event in &page.events {
@@ -178,7 +204,7 @@ fn match_page(engine: &Engine, have_rights_changed: bool) -> bool {
         }
         if let Some((scope, unchanged)) = unchanged {
             let changed = &table.paths_near(&scope) - &unchanged;
-            table.wake(&changed, event.cursor);
+            table.wake(&changed, event.cursor, &scope);
         }
         (at, table.matched) = (event.cursor, event.cursor);
     }

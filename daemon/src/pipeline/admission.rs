@@ -23,6 +23,7 @@ use tiebeam_history::cause::Cause;
 use tiebeam_jobs::framework::environment::ChildJobOptions;
 use tiebeam_jobs::schedules::due_runs::DueScheduledRun;
 use tiebeam_jobs::shared::{approvals, authority};
+use tiebeam_proto::json::integers_fit_i64;
 use tiebeam_proto::record::{JobRecord, RequestFacts};
 use tiebeam_proto::{ErrorCode, RpcError, canonical, request_headers};
 use tiebeamd_front::service_trait::RpcCallContext;
@@ -215,14 +216,6 @@ fn check_api_token(
 
 /// Rejects integers that do not fit into `i64`, because XML-RPC has no larger ones.
 fn check_integer_range(params: &Params) -> Result<(), RpcError> {
-    fn integers_fit_i64(value: &Value) -> bool {
-        match value {
-            Value::Number(number) => number.is_i64() || number.is_f64(),
-            Value::Array(items) => items.iter().all(integers_fit_i64),
-            Value::Object(map) => map.values().all(integers_fit_i64),
-            Value::Null | Value::Bool(_) | Value::String(_) => true,
-        }
-    }
     let Some((name, _)) = params.iter().find(|(_, value)| !integers_fit_i64(value)) else {
         return Ok(());
     };

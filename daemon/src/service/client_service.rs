@@ -24,6 +24,7 @@ use tiebeamd_front::bucket_request_types::{
     BucketEndpointErrorResponse, BucketHttpReply, IncomingBucketUploadBody,
     IncomingFileBucketHttpRequest,
 };
+use tiebeamd_front::consul::{KeyListing, KeyQuery};
 use tiebeamd_front::service_trait::{
     API_V1_PROTOCOL, AlertState, AuthenticatedCaller, CallerAuthenticator, DaemonApiService,
     LoginError, LoginSourceAddress, MasterHostAndName, MasterLocation, NodeHealthReporter,
@@ -186,6 +187,26 @@ impl DaemonApiService for ClientRpcService {
         Box::pin(
             async move { rpc_methods::open_subscription(engine, caller.user.clone(), &filter) },
         )
+    }
+
+    fn read_keys(
+        &self,
+        call: RpcCallContext,
+        query: KeyQuery,
+    ) -> BoxFuture<'static, Result<KeyListing, RpcError>> {
+        Box::pin(rpc_methods::key_reads::read_keys(self.0.clone(), call, query))
+    }
+
+    fn node_name(&self) -> String {
+        let state = self.engine().applied.state();
+        let entry = state.config.get(&State::node_path(self.node_id()));
+        entry.and_then(|it| it.string_field("name")).unwrap_or_default().to_owned()
+    }
+
+    fn voter_addresses(&self) -> Vec<String> {
+        let state = self.engine().applied.state();
+        let entries = state.voters().filter_map(|(id, _)| state.config.get(&State::node_path(id)));
+        entries.filter_map(|it| it.string_field("address")).map(str::to_owned).collect()
     }
 
     fn has_done_nothing(&self, user: &str, request_id: &str) -> bool {

@@ -2,6 +2,7 @@
 
 pub mod diff;
 pub mod general_settings;
+pub mod keys;
 pub mod path;
 pub mod schema_check;
 pub mod schema_index;

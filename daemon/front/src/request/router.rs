@@ -21,7 +21,7 @@ use crate::service_trait::{
     RpcMethodPlacement,
 };
 use crate::{
-    api_v1, bucket_endpoint, fas, join_endpoint, status_endpoints, web_console, websocket,
+    api_v1, bucket_endpoint, consul, fas, join_endpoint, status_endpoints, web_console, websocket,
 };
 use http::header::{HeaderValue, ORIGIN};
 use http::request::Parts;
@@ -39,6 +39,8 @@ enum Endpoint {
     Facade(&'static str),
     /// A route of HPE's Firmware Action Service.
     Fas,
+    /// A route of Consul's API.
+    Consul,
     /// A page, file or session endpoint of the console, with its allowed HTTP methods.
     Console(&'static str),
     /// An RPC call from the web console.
@@ -68,6 +70,7 @@ impl Endpoint {
             _ if status_endpoints::parse_database_path(path).is_some() => Endpoint::DatabaseRole,
             _ if api_v1::is_api_path(path) => Endpoint::Facade(api_v1::allowed_methods(path)),
             _ if path.starts_with(fas::PREFIX) => Endpoint::Fas,
+            _ if path.starts_with(consul::PREFIX) => Endpoint::Consul,
             web_console::RPC => Endpoint::ConsoleRpc,
             _ => Endpoint::Console(web_console::allowed_methods(path)?),
         })
@@ -78,7 +81,7 @@ impl Endpoint {
         match self {
             Endpoint::Rpc | Endpoint::Rest | Endpoint::Join | Endpoint::ConsoleRpc => "POST",
             Endpoint::WebSocket => "GET",
-            Endpoint::Fas => "GET, POST, PUT, DELETE",
+            Endpoint::Fas | Endpoint::Consul => "GET, POST, PUT, DELETE",
             Endpoint::Facade(methods) | Endpoint::Console(methods) => methods,
             _ => "GET, HEAD",
         }
@@ -194,6 +197,7 @@ async fn route_request(
             discard_body_and_respond(&parts, body, response).await
         }
         Endpoint::Fas => Box::pin(fas::handle_request(connection, parts, body)).await,
+        Endpoint::Consul => Box::pin(consul::handle_request(connection, parts, body)).await,
         Endpoint::Join => Box::pin(join_endpoint::handle_join(connection, parts, body)).await,
         Endpoint::WebSocket => Box::pin(websocket::handle_upgrade(connection, parts)).await,
         Endpoint::Master => status_endpoints::master_address_response(service, parts.uri.query()),

@@ -144,7 +144,7 @@ impl DispatchContext {
         params: Params,
     ) -> Result<RpcResult, RpcError> {
         let open_calls = &self.shared.admission.open_calls;
-        open_calls.check_user_limit(self.user_name())?;
+        self.check_user_limit()?;
         if let Some(answer) = self.call_builtin(method, &params) {
             let answer = answer?;
             self.charge_call_result_memory(weight(&answer));
@@ -153,19 +153,13 @@ impl DispatchContext {
         if self.shared.service.method_placement(method) == RpcMethodPlacement::Unknown {
             return Err(unknown_method_error(method));
         }
-        let call = RpcCallContext {
-            caller: self.caller.clone(),
-            facts: Arc::clone(&self.facts),
-            source: self.source,
-            stop: self.stop.clone(),
-        };
         let bytes = match &params {
             Params::Positional(list) => list.iter().map(weight).sum(),
             Params::Named(members) => weight_of_members(members),
         };
         let parameters = open_calls.track_bytes(self.user_name(), bytes);
         let is_read_only = self.shared.service.is_read_only(method, &params);
-        let calling = self.shared.service.call(call, method.to_owned(), params);
+        let calling = self.shared.service.call(self.call_context(), method.to_owned(), params);
         let answer = catch_panic(method, calling).await.inspect_err(|error| {
             if let Some(error) = LoginError::of_sign_on(error).filter(|_| self.caller.is_none()) {
                 self.sign_on_error.get_or_init(|| error);
@@ -180,10 +174,24 @@ impl DispatchContext {
         // start of the call is not enough: the calls of a batch run concurrently, so they all pass
         // it before any of their responses is counted.
         if is_read_only && bytes > tiebeam_proto::limits::SMALL_CALL_BYTES {
-            open_calls.check_user_limit(self.user_name())?;
+            self.check_user_limit()?;
         }
         self.charge_call_result_memory(bytes);
         Ok(answer)
+    }
+
+    pub(crate) fn call_context(&self) -> RpcCallContext {
+        RpcCallContext {
+            caller: self.caller.clone(),
+            facts: Arc::clone(&self.facts),
+            source: self.source,
+            stop: self.stop.clone(),
+        }
+    }
+
+    /// Fails while the user's open calls and unread responses are over their limit.
+    pub(crate) fn check_user_limit(&self) -> Result<(), RpcError> {
+        self.shared.admission.open_calls.check_user_limit(self.user_name())
     }
 
     /// Counts one call's result against the user's memory limit until the response is serialized.

@@ -1,20 +1,22 @@
 //! `config_delete`: deletes a path below `app`.
 
 use crate::framework::params::params;
-use crate::shared::app_config_writes::{
-    check_app_path, check_expected_revision, path_param_write_lock,
-};
-use crate::shared::config_path_permits::covering_permits;
+use crate::shared::app_config_writes::{check_app_path, check_expected_revision};
+use crate::shared::config_path_permits::permits_covering_all;
+use crate::shared::key_writes::{self, written_paths};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::ConfigPath;
 use tiebeam_core::job::declaration::Declaration;
+use tiebeam_core::job::path_lock::PathLock;
+use tiebeam_proto::keys::KeyMatch;
 
-params! { struct Args {
+params! { struct Args<'a> {
     /// the path to delete, below `app`, such as app/web/port
     path: ConfigPath = mandatory(Path);
     /// the expected revision of the last change at or below the path
     expect_revision: Option<i64> = optional(Int);
+    r#match: Option<&'a str> = key_writes::Args::r#match;
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -29,10 +31,21 @@ pub(crate) static JOB: Job = Job {
             what was deleted. Returns the diff.",
         params: Args::PARAMS,
         examples: &[r#"{"path": "app/web/port"}"#],
-        locks: path_param_write_lock,
+        locks: |state, params| {
+            written_paths(&state.config, params)
+                .iter()
+                .map(|it| PathLock::write(it.as_str()))
+                .collect()
+        },
+        state_check: |state, _, params| key_writes::check_call(state, params),
         precheck: check_app_path,
         scope: Some(|state, caller, params| {
-            covering_permits("config_delete", state, caller, params)
+            permits_covering_all(
+                "config_delete",
+                state,
+                caller,
+                &written_paths(&state.config, params),
+            )
         }),
         has_volatile_preview: true,
         ..Declaration::MODIFY
@@ -41,9 +54,13 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn config_delete(run: Run) -> Result<Value, JobError> {
-    let path = Args::read(run.params()).path;
-    check_expected_revision(&run, &path)?;
-    delete(&run, &path)?;
+    let Args { path, r#match, .. } = Args::read(run.params());
+    if let Some(rule) = r#match.and_then(KeyMatch::parse) {
+        key_writes::paths_to_delete(&run, rule)?.iter().try_for_each(|it| delete(&run, it))?;
+    } else {
+        check_expected_revision(&run, &path)?;
+        delete(&run, &path)?;
+    }
     Ok(json!(run.config_changes()))
 }
 

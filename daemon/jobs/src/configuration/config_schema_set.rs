@@ -4,7 +4,7 @@ use crate::framework::error::{invalid_param, list_some};
 use crate::framework::params::{Strings, params};
 use crate::shared::app_config_writes::check_app_path;
 use crate::shared::config_path_permits::{
-    MARK_SECRETS, check_size_of_marks, marking_permits, permitted_paths,
+    MARK_SECRETS, check_size_of_marks, permits_covering_all, permitted_paths,
 };
 use crate::shared::{secret_marks, wildcards};
 use crate::{Job, JobError, Run};
@@ -55,7 +55,7 @@ pub(crate) static JOB: Job = Job {
         state_check: |state, _, params| refuse_wildcards(&state.config, params),
         scope: Some(|state, caller, params| {
             let secrets = secret_paths(params).ok().filter(|_| !params.contains_key("schema"));
-            marking_permits(state, caller, &secrets.unwrap_or_default())
+            permits_covering_all(MARK_SECRETS, state, caller, &secrets.unwrap_or_default())
         }),
         ..Declaration::MODIFY
     },

@@ -6,7 +6,7 @@ use crate::shared::app_config_writes::{
     suspect_params, value_locks, write_value_sealing_secrets,
 };
 use crate::shared::config_path_permits::{covering_permits, revealable_paths};
-use crate::shared::secret_answers;
+use crate::shared::{key_writes, secret_answers};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job::declaration::Declaration;
@@ -26,6 +26,7 @@ params! { struct Args<'a> {
     plain: Strings<'a> = secret_answers::Args::plain;
     /// keep none of the old secrets of this path, so that no undo brings a leaked one back
     forget_old: bool = optional(Bool);
+    as_text: bool = key_writes::Args::as_text;
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -43,7 +44,10 @@ pub(crate) static JOB: Job = Job {
         params: Args::PARAMS,
         examples: &[r#"{"path": "app/web/port", "value": 8080}"#],
         locks: value_locks,
-        state_check: |state, _, params| secret_answers::check_values(state, params),
+        state_check: |state, _, params| {
+            key_writes::check_call(state, params)?;
+            secret_answers::check_values(state, params)
+        },
         extra_secrets: params_to_redact,
         suspect_params: |state, params| suspect_params(state, params, |_, value| value.clone()),
         precheck: check_app_path,
@@ -57,11 +61,16 @@ pub(crate) static JOB: Job = Job {
 async fn config_set(run: Run) -> Result<Value, JobError> {
     let args = Args::read(run.params());
     let path = args.path;
-    let value = args.value.cloned().unwrap_or(Value::Null);
+    let value = if args.as_text {
+        key_writes::value_of_text(&run)?
+    } else {
+        check_expected_revision(&run, &path)?;
+        args.value.cloned().unwrap_or(Value::Null)
+    };
     refuse_sealed_secret_key(&value)?;
-    check_expected_revision(&run, &path)?;
+    let leaf = (!value.is_object()).then(|| value.clone());
     let write = || write_value_sealing_secrets(&run, &path, value, &revealable_paths(&run));
-    secret_answers::store(&run, write)?;
+    key_writes::check_size(&run, secret_answers::store(&run, write))?;
     if args.forget_old {
         if run.state().feature_level < feature_level::SECRET_ANSWERS {
             return Err(RpcError::not_in_this_version(Args::forget_old.name).into());
@@ -70,7 +79,7 @@ async fn config_set(run: Run) -> Result<Value, JobError> {
     }
     let is_typed =
         run.environment().own_job().is_none_or(|job| run.state().has_number_types_of(job.sequence));
-    if is_typed && let Some(leaf) = args.value.filter(|it| !it.is_object()) {
+    if is_typed && let Some(leaf) = &leaf {
         run.set_number_types(&path, leaf)?;
     }
     Ok(json!(run.config_changes()))

@@ -2,7 +2,7 @@
 //! so a new job is covered by default.
 
 use super::saved_plan_records::{FIRMWARE_UPDATE, applies_firmware_plan};
-use super::{change_paths, free_permits, freezes, plan_state, wildcards};
+use super::{change_paths, free_permits, freezes, key_writes, plan_state, wildcards};
 use serde_json::Value;
 use tiebeam_core::config::general_settings::Setting;
 use tiebeam_core::job::call_validation::CallOptions;
@@ -53,7 +53,7 @@ pub fn is_free(config: &ConfigTree, job: &Declaration, user: &str, params: &Para
         "user_passwd" | "token_create" => text("username").is_none_or(|name| name == user),
         FIRMWARE_UPDATE if !applies_firmware_plan(params) => true,
         "config_set" | "config_merge" | "config_delete" => {
-            is_free_path(&ConfigPath::from_unchecked(text("path").unwrap_or_default()))
+            key_writes::written_paths(config, params).iter().all(is_free_path)
         }
         change_paths::JOB | change_paths::MOVE => {
             let mut written = change_paths::rights(job.name, params);

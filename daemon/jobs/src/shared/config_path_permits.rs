@@ -67,6 +67,21 @@ pub(crate) fn covering_permits(
     PermitsCoveringJob { permits, ..PermitsCoveringJob::default() }
 }
 
+/// The caller's permits of which each one allows `job` on all of these paths.
+pub(crate) fn permits_covering_all(
+    job: &str,
+    state: &State,
+    caller: Caller<'_>,
+    paths: &[ConfigPath],
+) -> PermitsCoveringJob {
+    let covering = caller_permits_for_job(job, state, caller).filter(|(_, permit)| {
+        let own = BTreeSet::from_iter(paths_of_permit(permit));
+        !paths.is_empty() && paths.iter().all(|path| path.is_within(&own))
+    });
+    let permits = covering.map(|(id, _)| *id).collect();
+    PermitsCoveringJob { permits, ..PermitsCoveringJob::default() }
+}
+
 /// The caller's permits of which each one covers a whole `config_change` or `config_move`.
 pub(crate) fn change_permits(
     job: &str,
@@ -83,20 +98,6 @@ pub(crate) fn change_permits(
     };
     let valid = state.valid_user_permits(caller.user, caller.now);
     let permits = valid.filter(|(_, permit)| covers(permit)).map(|(id, _)| *id).collect();
-    PermitsCoveringJob { permits, ..PermitsCoveringJob::default() }
-}
-
-/// The caller's permits of which each one allows to mark all of these paths as secrets.
-pub(crate) fn marking_permits(
-    state: &State,
-    caller: Caller<'_>,
-    secrets: &[ConfigPath],
-) -> PermitsCoveringJob {
-    let covering = caller_permits_for_job(MARK_SECRETS, state, caller).filter(|(_, permit)| {
-        let own = BTreeSet::from_iter(paths_of_permit(permit));
-        !secrets.is_empty() && secrets.iter().all(|path| path.is_within(&own))
-    });
-    let permits = covering.map(|(id, _)| *id).collect();
     PermitsCoveringJob { permits, ..PermitsCoveringJob::default() }
 }
 

@@ -17,6 +17,7 @@ pub mod freezes;
 pub mod future_job_names;
 pub(crate) mod job_summary;
 pub(crate) mod key_warnings;
+pub(crate) mod key_writes;
 pub(crate) mod leavers;
 pub(crate) mod node_batches;
 pub mod node_facts;

@@ -11,6 +11,7 @@ pub mod history_export;
 mod job_catalogue;
 mod job_history;
 mod job_lifecycle;
+pub mod key_reads;
 mod login;
 mod oidc;
 pub mod openrpc_document;

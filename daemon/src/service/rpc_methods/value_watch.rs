@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use tiebeam_core::{ConfigPath, State};
+use tiebeam_proto::keys::KeyMatch;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError};
 use tiebeamd_front::service_trait::RpcCallContext;
 use tokio::time::Instant;
@@ -34,12 +35,21 @@ pub(super) enum Consistency {
     Stale,
 }
 
+/// What a watcher waits for.
+#[derive(Clone, Copy)]
+pub(super) enum Subject<'a> {
+    /// A path has another digest.
+    Values(Form),
+    /// The function says that the keys which match by this rule need an answer.
+    Keys(KeyMatch, &'a (dyn Fn(&State) -> bool + Sync)),
+}
+
 pub(super) struct Watch<'a> {
     pub engine: &'a Arc<Engine>,
     pub call: &'a RpcCallContext,
     /// Each path, with the digest that the caller knows. There is at least one.
     pub paths: Vec<(ConfigPath, Option<&'a str>)>,
-    pub form: Form,
+    pub subject: Subject<'a>,
     /// Runs each time that the caller is found to have the right to all paths.
     pub on_allowed: &'a (dyn Fn() + Sync),
     pub consistency: Consistency,
@@ -97,6 +107,7 @@ impl Watch<'_> {
     }
 
     async fn read(&self, state: &Arc<State>) -> Result<Vec<Entry>, RpcError> {
+        let Subject::Values(form) = self.subject else { return Ok(Vec::new()) };
         let nodes = self.paths.iter().filter_map(|(path, _)| state.config.get(path));
         if nodes.map(|node| node.size_bytes()).sum::<usize>() > ANSWER_BYTES_MAX {
             let text = "the paths repeat too much: leave out those that lie below another one";
@@ -104,15 +115,22 @@ impl Watch<'_> {
         }
         let mut entries = Vec::with_capacity(self.paths.len());
         for (path, known) in &self.paths {
-            let shared = self.engine.value_digests.shared(state, path, self.form);
+            let shared = self.engine.value_digests.shared(state, path, form);
             let mut own = None;
             if shared.is_none() && state.config.get(path).is_some() {
                 own = Some(Box::pin(self.read_as_caller(state.clone(), path)).await?);
             }
-            let encoded = shared.unwrap_or_else(|| Arc::new(self.form.encode(own.as_ref())));
+            let encoded = shared.unwrap_or_else(|| Arc::new(form.encode(own.as_ref())));
             entries.push(Entry { is_changed: *known != Some(&encoded.digest), encoded, own });
         }
         Ok(entries)
+    }
+
+    fn is_due(&self, state: &State, entries: &[Entry]) -> bool {
+        match self.subject {
+            Subject::Values(_) => entries.iter().any(|entry| entry.is_changed),
+            Subject::Keys(_, is_due) => is_due(state),
+        }
     }
 
     /// Whether this node's own State gives no reason to answer.
@@ -120,7 +138,7 @@ impl Watch<'_> {
         let state = self.engine.applied.state();
         self.paths.iter().all(|(_, known)| known.is_some())
             && self.first_denial(&state).is_none()
-            && self.read(&state).await.is_ok_and(|all| all.iter().all(|it| !it.is_changed))
+            && self.read(&state).await.is_ok_and(|all| !self.is_due(&state, &all))
     }
 
     async fn stale_state(&self) -> Result<Arc<State>, RpcError> {
@@ -176,6 +194,7 @@ impl Watch<'_> {
         until = engine.shared_read_index.align(begun, until);
         let may_become_stale = !needs_majority && !*engine.cluster.isolated.borrow();
         let mut role = engine.role.clone();
+        let rule = if let Subject::Keys(rule, _) = self.subject { rule } else { KeyMatch::Key };
         let watch = async {
             let mut slot = None;
             loop {
@@ -184,7 +203,7 @@ impl Watch<'_> {
                 if slot.is_some() || is_over || !self.may_sleep().await {
                     let time = if is_over { begun.max(until) } else { begun };
                     let reading = Box::pin(self.read_confirmed(time)).await?;
-                    if is_over || reading.entries.iter().any(|entry| entry.is_changed) {
+                    if is_over || self.is_due(&reading.state, &reading.entries) {
                         return Ok(Some(reading));
                     }
                 }
@@ -193,7 +212,8 @@ impl Watch<'_> {
                 }
                 let mut changes = Vec::with_capacity(cursors.len());
                 for ((path, _), cursor) in self.paths.iter().zip(cursors.iter_mut()) {
-                    changes.push(Box::pin(engine.path_watchers.changed(engine, path, cursor)));
+                    let change = engine.path_watchers.matches_changed(engine, path, rule, cursor);
+                    changes.push(Box::pin(change));
                 }
                 tokio::select! {
                     biased;
@@ -238,7 +258,7 @@ pub(super) async fn wait(
         engine,
         call,
         paths: vec![(path, Some(known))],
-        form: Form::Canonical,
+        subject: Subject::Values(Form::Canonical),
         on_allowed: &|| (),
         consistency: Consistency::Master,
         deny: |_, _, error| error,

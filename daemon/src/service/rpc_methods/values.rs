@@ -1,7 +1,7 @@
 //! The method `values`: several paths at one revision, from any node, and without a record.
 
 use super::arguments::RpcArguments;
-use super::value_watch::{Consistency, Reading, Watch};
+use super::value_watch::{Consistency, Reading, Subject, Watch};
 use super::{RpcLoginRequirement, RpcMethodDeclaration, caller_name, secret_reveal};
 use crate::auth::AccessDetails;
 use crate::engine::event_subscriptions::POLL_S;
@@ -117,7 +117,7 @@ fn parse_report(given: &Value) -> Result<Option<Report>, RpcError> {
     Ok(Some(report))
 }
 
-fn deny(watch: &Watch<'_>, path: &ConfigPath, error: RpcError) -> RpcError {
+pub(super) fn deny(watch: &Watch<'_>, path: &ConfigPath, error: RpcError) -> RpcError {
     let call = watch.call;
     let details = AccessDetails { path: Some(path.as_str()), ..AccessDetails::of_call(call) };
     let source = format_request_source(call.source);
@@ -203,6 +203,20 @@ async fn reveal<'a>(
     Ok(())
 }
 
+/// Fails if the wait has ended because the login has, or because the node stops.
+pub(super) fn check_ending(
+    Watch { engine, call, .. }: &Watch<'_>,
+    reading: Option<Reading>,
+) -> Result<Reading, RpcError> {
+    // The login was checked before the read index, and so on an older State.
+    let login = call.caller.as_ref().map(|caller| login_validity::login_status(engine, caller));
+    if login != Some(WebSocketLoginValidity::Valid) {
+        return Err(RpcError::new(ErrorCode::LoginRequired, "the login has ended"));
+    }
+    reading
+        .ok_or_else(|| RpcError::new(ErrorCode::NoMaster, "this node stops").hint("call another"))
+}
+
 /// Also returns whether the caller has got its turn.
 async fn wait_for_change_or_turn(
     watch: &Watch<'_>,
@@ -262,7 +276,7 @@ async fn values(
         engine: &engine,
         call: &call,
         paths,
-        form: Form::Exact,
+        subject: Subject::Values(Form::Exact),
         on_allowed,
         consistency,
         deny,
@@ -271,14 +285,7 @@ async fn values(
     if let Some(open_call) = open_call.lock().take() {
         open_call.end();
     }
-    let reading = reading?;
-    // The login was checked before the read index, and so on an older State.
-    let login = call.caller.as_ref().map(|caller| login_validity::login_status(&engine, caller));
-    if login != Some(WebSocketLoginValidity::Valid) {
-        return Err(RpcError::new(ErrorCode::LoginRequired, "the login has ended"));
-    }
-    let stopping = || RpcError::new(ErrorCode::NoMaster, "this node stops").hint("call another");
-    let reading = reading.ok_or_else(stopping)?;
+    let reading = check_ending(&watch, reading?)?;
     let must_wait = takes_turns && !has_turn;
     let mut answer = Answer { must_wait, ..answer(&watch, &names, &reading) };
     if query["reveal"] == true {

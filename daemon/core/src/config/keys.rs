@@ -1,0 +1,51 @@
+//! The section `app` as the flat keys of Consul's API: each leaf is a key, and no map is one.
+
+use super::path::ConfigPath;
+use super::tree::{ConfigTree, TreeNode};
+use crate::apply::cluster_recovery::GAP;
+use crate::replicated_state::State;
+use std::sync::Arc;
+use tiebeam_proto::keys::KeyMatch;
+
+/// A node of the tree, with its path.
+pub type Subtree = (ConfigPath, Arc<TreeNode>);
+
+/// The index that stands for a revision. A restore brings old revisions back, and clients miss a
+/// change whose index does not rise.
+pub fn index_of(state: &State, revision: u64) -> u64 {
+    revision.max(state.revision / GAP * GAP).max(1)
+}
+
+/// The path at or below which all matching keys lie.
+pub fn container(path: &ConfigPath, rule: KeyMatch) -> ConfigPath {
+    let above = path.ancestors().last().filter(|it| rule == KeyMatch::Prefix && !it.is_root());
+    above.unwrap_or_else(|| path.clone())
+}
+
+/// The outermost nodes whose leaves match.
+pub fn matching(config: &ConfigTree, path: &ConfigPath, rule: KeyMatch) -> Vec<Subtree> {
+    let container = container(path, rule);
+    let Some(node) = config.get(&container) else { return Vec::new() };
+    if container == *path {
+        let fits = node.as_map().is_none() == (rule == KeyMatch::Key);
+        return Vec::from_iter(fits.then(|| (container, node.clone())));
+    }
+    let start = path.segments().last().unwrap_or_default();
+    let named = node.children().filter(|(name, _)| name.starts_with(&*start));
+    named.map(|(name, child)| (container.child(name), child.clone())).collect()
+}
+
+/// Appends the leaves at and below a node.
+pub fn collect_leaves((path, node): Subtree, leaves: &mut Vec<Subtree>) {
+    if node.as_map().is_none() {
+        return leaves.push((path, node));
+    }
+    for (name, child) in node.children() {
+        collect_leaves((path.child(name), child.clone()), leaves);
+    }
+}
+
+/// Whether a key lies at or below the node.
+pub fn has_leaf(node: &TreeNode) -> bool {
+    node.as_map().is_none() || node.children().any(|(_, child)| has_leaf(child))
+}

@@ -1,0 +1,117 @@
+//! `GET /v1/kv/KEY`.
+
+use super::Result;
+use super::request::{KeyName, Query};
+use crate::http_response::{self, HttpResponse, JSON};
+use crate::rpc::dispatch::DispatchContext;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use http::{HeaderValue, StatusCode};
+use serde::Serialize;
+use std::time::Duration;
+use tiebeam_proto::keys::KeyMatch;
+
+/// A read of keys.
+pub struct KeyQuery {
+    /// The path that the caller has spelt, not yet checked.
+    pub path: String,
+    pub rule: KeyMatch,
+    /// Without values, no secret is opened.
+    pub needs_values: bool,
+    /// The index of the caller's last answer. The call waits while that answer holds.
+    pub index: Option<u64>,
+    pub wait: Duration,
+    pub allows_stale: bool,
+}
+
+/// The keys of one revision, sorted by their names.
+pub struct KeyListing {
+    pub index: u64,
+    pub is_stale: bool,
+    pub keys: Vec<Key>,
+}
+
+/// A leaf below `app`. Its text may be a secret.
+pub struct Key {
+    pub name: String,
+    pub index: u64,
+    pub text: String,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Entry<'a> {
+    lock_index: u64,
+    key: &'a str,
+    flags: u64,
+    value: Option<String>,
+    create_index: u64,
+    modify_index: u64,
+}
+
+fn entry(Key { name, index, text }: &Key) -> Entry<'_> {
+    Entry {
+        lock_index: 0,
+        key: name,
+        flags: 0,
+        value: (!text.is_empty()).then(|| STANDARD.encode(text)),
+        create_index: *index,
+        modify_index: *index,
+    }
+}
+
+/// Each name ends at its first separator after the prefix.
+fn names<'a>(keys: &'a [Key], prefix: &str, separator: Option<&str>) -> Vec<&'a str> {
+    let end = |name: &str| {
+        let separator = separator?;
+        Some(prefix.len() + name.strip_prefix(prefix)?.find(separator)? + separator.len())
+    };
+    let cut = |key: &'a Key| &key.name[..end(&key.name).unwrap_or(key.name.len())];
+    let mut names = Vec::from_iter(keys.iter().map(cut));
+    names.dedup();
+    names
+}
+
+fn json(value: &impl Serialize) -> HttpResponse {
+    http_response::with_body(StatusCode::OK, JSON, serde_json::to_vec(value).unwrap_or_default())
+}
+
+pub(super) async fn get(
+    context: &DispatchContext,
+    key: &KeyName,
+    query: &Query,
+) -> Result<HttpResponse> {
+    let has_names = query.has("keys");
+    let is_one = !has_names && !query.has("recurse");
+    if is_one {
+        key.check_not_empty()?;
+    }
+    let is_folder_key = is_one && key.is_folder();
+    let asked = KeyQuery {
+        path: key.path(),
+        rule: if is_one { KeyMatch::Key } else { key.prefix_rule() },
+        needs_values: !has_names && !is_folder_key,
+        index: query.number("index")?.filter(|it| *it > 0),
+        wait: query.wait()?,
+        allows_stale: query.has("stale") && !query.has("consistent"),
+    };
+    context.check_user_limit()?;
+    let read = context.shared.service.read_keys(context.call_context(), asked).await?;
+    let mut answer = match read.keys.first().filter(|_| !is_folder_key) {
+        None if !(has_names && key.0.is_empty()) => {
+            http_response::text_without_newline(StatusCode::NOT_FOUND, "")
+        }
+        Some(only) if is_one && query.has("raw") => {
+            http_response::text_without_newline(StatusCode::OK, &only.text)
+        }
+        _ if has_names => json(&names(&read.keys, &key.0, query.text("separator"))),
+        _ => json(&Vec::from_iter(read.keys.iter().map(entry))),
+    };
+    context.charge_response_memory(answer.body_mut());
+    let has_leader = if read.is_stale { "false" } else { "true" };
+    let headers = answer.headers_mut();
+    headers.insert("x-consul-index", read.index.into());
+    headers.insert("x-consul-knownleader", HeaderValue::from_static(has_leader));
+    headers.insert("x-consul-lastcontact", HeaderValue::from_static("0"));
+    Ok(answer)
+}

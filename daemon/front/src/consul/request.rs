@@ -1,0 +1,111 @@
+//! The key and the parameters of a request.
+
+use super::{Result, invalid, unsupported};
+use http::HeaderValue;
+use http::header::AUTHORIZATION;
+use http::request::Parts;
+use jiff::SignedDuration;
+use std::time::Duration;
+use tiebeam_proto::keys::KeyMatch;
+use tiebeam_proto::path::escape;
+
+pub(super) const DATACENTER: &str = "dc1";
+const WAIT_MAX: Duration = Duration::from_secs(300);
+
+/// A key or a prefix, without a leading slash.
+pub(super) struct KeyName(pub String);
+
+impl KeyName {
+    /// Decodes before anything is split, because some clients send `a%2Fb`.
+    pub fn parse(encoded: &str) -> Result<KeyName> {
+        let text = percent_encoding::percent_decode_str(encoded).decode_utf8();
+        let text = text.map_err(|_| invalid("the key is not UTF-8"))?;
+        let key = KeyName(text.strip_prefix('/').unwrap_or(&text).to_owned());
+        if key.0.starts_with('/') || key.0.contains("//") {
+            return Err(invalid("a name in the key is empty: leave out the doubled `/`"));
+        }
+        Ok(key)
+    }
+
+    pub fn is_folder(&self) -> bool {
+        self.0.is_empty() || self.0.ends_with('/')
+    }
+
+    pub fn check_not_empty(&self) -> Result<()> {
+        if self.0.is_empty() { Err(invalid("the key is missing: name one")) } else { Ok(()) }
+    }
+
+    /// The rule by which this text matches as a prefix.
+    pub fn prefix_rule(&self) -> KeyMatch {
+        if self.is_folder() { KeyMatch::Below } else { KeyMatch::Prefix }
+    }
+
+    pub fn path(&self) -> String {
+        let names = self.0.split_terminator('/');
+        names.fold("app".to_owned(), |path, name| format!("{path}/{}", escape(name)))
+    }
+}
+
+/// The parameters. Each may also come from its header.
+pub(super) struct Query(Vec<(String, String)>);
+
+impl Query {
+    pub fn of(parts: &Parts) -> Query {
+        let given = form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes());
+        let headers = [
+            ("token", "x-consul-token"),
+            ("reason", "tiebeam-reason"),
+            ("ns", "x-consul-namespace"),
+            ("partition", "x-consul-partition"),
+        ];
+        let headers = headers.into_iter().filter_map(|(name, header)| {
+            let value = String::from_utf8_lossy(parts.headers.get(header)?.as_bytes());
+            Some((name.to_owned(), value.into_owned()))
+        });
+        Query(given.into_owned().chain(headers).collect())
+    }
+
+    /// A switch counts by its presence.
+    pub fn has(&self, name: &str) -> bool {
+        self.0.iter().any(|(own, _)| own == name)
+    }
+
+    pub fn text(&self, name: &str) -> Option<&str> {
+        let found = self.0.iter().find(|(own, value)| own == name && !value.is_empty());
+        found.map(|(_, value)| value.as_str())
+    }
+
+    pub fn number(&self, name: &str) -> Result<Option<u64>> {
+        let number = self.text(name).map(str::parse).transpose();
+        number.map_err(|_| invalid(format!("`{name}` must be a whole number from 0 on")))
+    }
+
+    pub fn wait(&self) -> Result<Duration> {
+        let Some(text) = self.text("wait").filter(|it| *it != "0") else { return Ok(WAIT_MAX) };
+        match text.parse::<SignedDuration>().ok().and_then(|it| Duration::try_from(it).ok()) {
+            Some(Duration::ZERO) => Ok(WAIT_MAX),
+            Some(wait) => Ok(wait.min(WAIT_MAX)),
+            None => Err(invalid("`wait` must be a duration, such as 30s or 5m")),
+        }
+    }
+
+    /// Puts the token where the login looks for it, and where no record keeps it.
+    pub fn move_token(&self, parts: &mut Parts) {
+        if let Some(token) = self.text("token") {
+            let header = HeaderValue::try_from(format!("Bearer {token}"));
+            parts.headers.insert(AUTHORIZATION, header.unwrap_or(HeaderValue::from_static("")));
+        }
+    }
+
+    pub fn check_supported(&self) -> Result<()> {
+        if self.has("acquire") || self.has("release") {
+            return Err(unsupported("locks"));
+        }
+        for (name, only) in [("dc", DATACENTER), ("ns", "default"), ("partition", "default")] {
+            if self.text(name).is_some_and(|given| given != only) {
+                return Err(invalid(format!("`{name}` can only be {only}: leave it out")));
+            }
+        }
+        Ok(())
+    }
+}

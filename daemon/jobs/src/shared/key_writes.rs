@@ -1,0 +1,211 @@
+//! The rules by which `config_set` and `config_delete` treat values as the keys of Consul's API.
+//! They run inside the job, where no race passes them.
+
+use super::secret_answers;
+use crate::framework::params::params;
+use crate::{JobError, Run};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use tiebeam_core::config::keys::{has_leaf, index_of, matching};
+use tiebeam_core::config::tree::TreeNode;
+use tiebeam_core::job::declaration::Params;
+use tiebeam_core::{ConfigPath, ConfigTree, State, feature_level};
+use tiebeam_proto::json::integers_fit_i64;
+use tiebeam_proto::keys::{INDEX_OUTPUT, KeyMatch, TOO_LARGE_OUTPUT};
+use tiebeam_proto::limits::APP_VALUE_BYTES_MAX;
+use tiebeam_proto::{Outcome, RpcError};
+
+params! { struct Args<'a> {
+    path: ConfigPath = mandatory(Path);
+    value: Option<&'a Value> = optional(Object);
+    expect_revision: Option<i64> = optional(Int);
+    /// treat `value` as the text of a key of Consul's API: it replaces no map, and is stored as a
+    /// number, a boolean or a list if the schema or the old value has that type
+    as_text: bool = optional(Bool);
+    /// which keys of Consul's API to delete: `key` is a value that is no map, `below` is all in
+    /// the map, and `prefix` is all whose path begins with this text
+    r#match: Option<&'a str> = optional(Line);
+}}
+
+/// Checks `as_text` and `match`.
+pub(crate) fn check_call(state: &State, params: &Params) -> Result<(), RpcError> {
+    let args = Args::read(params);
+    match (args.r#match.map(KeyMatch::parse), args.expect_revision) {
+        (Some(None), _) => Err(RpcError::invalid("match", "give key, below or prefix")),
+        (Some(Some(KeyMatch::Below | KeyMatch::Prefix)), Some(_)) => {
+            Err(RpcError::invalid("expect_revision", "it goes only with `match: key`"))
+        }
+        (None, _) if !args.as_text => Ok(()),
+        _ if state.feature_level < feature_level::CONSUL_KEYS => {
+            Err(RpcError::not_in_this_version(if args.as_text { "as_text" } else { "match" }))
+        }
+        _ if args.as_text && !args.value.is_some_and(Value::is_string) => {
+            Err(RpcError::invalid("value", "with `as_text` it must be a string"))
+        }
+        _ => check_text_of_list(state, params),
+    }
+}
+
+/// The text may be stored as a list, whose items have rules of their own for likely secrets.
+fn check_text_of_list(state: &State, params: &Params) -> Result<(), RpcError> {
+    let text = Args::read(params).value.and_then(Value::as_str).unwrap_or_default();
+    let Ok(list) = serde_json::from_str::<Vec<Value>>(text) else { return Ok(()) };
+    let mut typed = params.clone();
+    typed.insert(Args::value.name.to_owned(), list.into());
+    secret_answers::check_values(state, &typed)
+}
+
+/// The paths that a call may change: its `path`, and the neighbours that a prefix matches.
+pub(crate) fn written_paths(config: &ConfigTree, params: &Params) -> Vec<ConfigPath> {
+    let Args { path, r#match, .. } = Args::read(params);
+    let mut paths = Vec::new();
+    if r#match.and_then(KeyMatch::parse) == Some(KeyMatch::Prefix) {
+        paths = paths_with_keys(config, &path, KeyMatch::Prefix);
+        paths.retain(|it| *it != path);
+    }
+    paths.push(path);
+    paths
+}
+
+fn paths_with_keys(config: &ConfigTree, path: &ConfigPath, rule: KeyMatch) -> Vec<ConfigPath> {
+    let all = matching(config, path, rule).into_iter();
+    all.filter(|(_, node)| has_leaf(node)).map(|(at, _)| at).collect()
+}
+
+/// `revision` is `None` for an absent key.
+fn check_index(run: &Run, revision: Option<u64>) -> Result<(), JobError> {
+    let Args { path, expect_revision, .. } = Args::read(run.params());
+    let found = revision.map_or(0, |it| index_of(&run.state(), it));
+    match expect_revision.filter(|it| u64::try_from(*it) != Ok(found)) {
+        Some(expected) => Err(JobError::Partly {
+            outcome: Outcome::Conflict,
+            text: format!("the index of {path} is {found}, not {expected}"),
+            output: json!({INDEX_OUTPUT: found}),
+        }),
+        None => Ok(()),
+    }
+}
+
+/// The paths to delete for `match`.
+pub(crate) fn paths_to_delete(run: &Run, rule: KeyMatch) -> Result<Vec<ConfigPath>, JobError> {
+    let path = Args::read(run.params()).path;
+    let revision = run.last_change_revision(&path);
+    let paths = paths_with_keys(&run.config(), &path, rule);
+    if !paths.is_empty() {
+        check_index(run, revision)?;
+    }
+    // Rights and approvals were checked for the paths that the job has locked.
+    let job = run.environment().own_job();
+    let is_locked = |at: &ConfigPath| {
+        let covers = |lock: &str| tiebeam_proto::path::covers(lock, at.as_str());
+        job.as_ref().is_none_or(|job| job.locks.iter().any(|lock| covers(&lock.path)))
+    };
+    if !paths.iter().all(is_locked) {
+        return Err(JobError::Conflict("a new key has this prefix too; call again".to_owned()));
+    }
+    Ok(paths)
+}
+
+/// The types that the innermost schema with a `type` allows at `path`.
+fn schema_types(run: &Run, path: &ConfigPath) -> Vec<String> {
+    let mut schemas = run.schemas(path);
+    schemas.retain(|(at, _)| at.covers(path));
+    schemas.sort_by_key(|(at, _)| at.depth());
+    let types = schemas.iter().rev().find_map(|(at, schema)| {
+        let resolve = |part| resolve_reference(schema, part);
+        let mut part = resolve(schema);
+        for name in path.segments().skip(at.depth()) {
+            let below = part["properties"].get(&*name).or_else(|| {
+                part.get("additionalProperties").filter(|_| part["patternProperties"].is_null())
+            });
+            part = resolve(below?);
+        }
+        types_of(part)
+    });
+    types.unwrap_or_default()
+}
+
+fn types_of(schema: &Value) -> Option<Vec<String>> {
+    fn items(value: &Value) -> impl Iterator<Item = &Value> {
+        value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice).iter()
+    }
+    if let Some(named) = schema.get("type") {
+        return Some(items(named).filter_map(Value::as_str).map(str::to_owned).collect());
+    }
+    let values = match schema.get("const") {
+        Some(only) => vec![only],
+        None => items(schema.get("enum")?).collect(),
+    };
+    let types = values.into_iter().filter_map(|it| typed_as(it).or(it.as_str().map(|_| "string")));
+    Some(BTreeSet::from_iter(types).into_iter().map(str::to_owned).collect())
+}
+
+fn resolve_reference<'a>(schema: &'a Value, part: &'a Value) -> &'a Value {
+    let pointer = part["$ref"].as_str().and_then(|it| it.strip_prefix('#'));
+    pointer.and_then(|it| schema.pointer(it)).unwrap_or(part)
+}
+
+/// The type of a value that is stored typed, and not as text.
+fn typed_as(value: &Value) -> Option<&'static str> {
+    match value {
+        Value::Number(_) => Some("number"),
+        Value::Bool(_) => Some("boolean"),
+        Value::Array(_) => Some("array"),
+        _ => None,
+    }
+}
+
+/// The value to store for `as_text`. A read of it gives the same text.
+pub(crate) fn value_of_text(run: &Run) -> Result<Value, JobError> {
+    let Args { path, value, .. } = Args::read(run.params());
+    let text = value.and_then(Value::as_str).unwrap_or_default();
+    let (revision, config) = (run.last_change_revision(&path), run.config());
+    let old = match config.get(&path).map(|node| &**node) {
+        Some(TreeNode::Leaf(leaf)) => Some(&leaf.value),
+        Some(map) if has_leaf(map) => {
+            let why = "has keys below it, so it cannot have a value: delete them first";
+            return Err(JobError::Failed(format!("{path} {why}")));
+        }
+        _ => None,
+    };
+    check_index(run, old.and(revision))?;
+    let allowed = schema_types(run, &path);
+    let allowed = allowed.iter().map(|it| if it == "integer" { "number" } else { it.as_str() });
+    let mut types = Vec::from_iter(allowed.filter(|it| !matches!(*it, "null" | "object")));
+    if types.is_empty() {
+        types.push(old.and_then(typed_as).unwrap_or("string"));
+    }
+    let is_text = types.contains(&"string");
+    let typed = serde_json::from_str::<Value>(text).ok().filter(|value| {
+        let is_wanted =
+            |kind| types.contains(&kind) && (!is_text || old.and_then(typed_as).is_some());
+        typed_as(value).is_some_and(is_wanted)
+            && integers_fit_i64(value)
+            && serde_json::to_string(value).is_ok_and(|it| it == text)
+    });
+    typed.or_else(|| is_text.then(|| text.into())).ok_or_else(|| {
+        JobError::Failed(format!(
+            "{path} has the type {}: give that as compact JSON, with sorted keys and whole numbers \
+             of 64 bits, or change the type with `tiebeam config set`",
+            types.join(" or ")
+        ))
+    })
+}
+
+/// Marks the failure of a write of text if a size limit explains it.
+pub(crate) fn check_size(run: &Run, written: Result<(), JobError>) -> Result<(), JobError> {
+    let Args { value, as_text, .. } = Args::read(run.params());
+    if !as_text {
+        return written;
+    }
+    let is_too_large = || value.is_some_and(|it| it.to_string().len() > APP_VALUE_BYTES_MAX);
+    let error = match written {
+        Err(error) if !is_too_large() => return Err(error),
+        written => written.and_then(|()| run.check_size()),
+    };
+    error.map_err(|error| JobError::Partly {
+        outcome: Outcome::Failed,
+        text: error.to_string(),
+        output: json!({TOO_LARGE_OUTPUT: true}),
+    })
+}
