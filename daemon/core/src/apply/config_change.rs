@@ -133,7 +133,7 @@ impl State {
         }
         drop_orphan_credentials(pending);
         if self.feature_level >= feature_level::ACCOUNTS {
-            purge_deleted_accounts(&self.config, pending);
+            purge_deleted_accounts(self, pending);
         }
         if pending.changes.iter().any(|change| change.path.starts_with(bucket_files::SECTION)) {
             self.check_removed_buckets_are_empty(&pending.config, pending.file_change.as_ref())
@@ -343,20 +343,22 @@ fn topmost_changed_path(config: &ConfigTree, at: &ConfigPath) -> ConfigPath {
 
 /// Drops the credentials, join tokens, API tokens and permits of deleted users. A user also counts
 /// as deleted if the name remains but its user id changes, as can happen in a rollback.
-fn purge_deleted_accounts(before: &ConfigTree, pending: &mut StagedStateChanges) {
+fn purge_deleted_accounts(before: &State, pending: &mut StagedStateChanges) {
     let touches_users =
         |change: &Change| change.path.is_empty() || change.path.starts_with("users");
     if !pending.changes.iter().any(touches_users) {
         return;
     }
-    pending.accounts = AccountDiff::from_config_diff(before, &pending.config);
+    pending.accounts = AccountDiff::from_config_diff(&before.config, &pending.config);
     for user in &pending.accounts.ended {
         pending.credentials.remove(user);
         let tokens = pending.join_tokens.clone().into_iter();
         pending.join_tokens = tokens.filter(|(_, token)| *token.issuer != **user).collect();
         let tokens = pending.api_tokens.clone().into_iter();
         pending.api_tokens = tokens.filter(|(_, token)| *token.user != **user).collect();
-        pending.permits.issued.retain(|permit| *permit.to != **user && *permit.by != **user);
+        pending.permits.issued.retain(|permit| {
+            *permit.to != **user && !(*permit.by == **user && before.depends_on_issuer(permit))
+        });
     }
 }
 

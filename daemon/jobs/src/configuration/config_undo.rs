@@ -97,6 +97,13 @@ fn nothing_to_undo(run: &Run, revision: u64, left_out: &[String]) -> JobError {
     ))
 }
 
+fn outside_permit_message(revision: u64, record: &JobRecord) -> String {
+    let text = format!("revision {revision} changed paths that your permit does not cover");
+    let has_schema =
+        record.team.is_some() && record.change.iter().any(|it| it.path.starts_with("schemas"));
+    text + if has_schema { "; a schema goes back when you apply the old definition" } else { "" }
+}
+
 async fn config_undo(run: Run) -> Result<Value, JobError> {
     let args = Args::read(run.params());
     let revision = args.revision;
@@ -113,8 +120,7 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
     let permitted = permitted_paths(&run, "config_undo");
     let is_outside = |own| !changed_leaves(&changes).iter().all(|at| at.is_within(own));
     if permitted.as_ref().is_some_and(is_outside) {
-        let text = format!("revision {revision} changed paths that your permit does not cover");
-        return Err(JobError::Declined(text));
+        return Err(JobError::Declined(outside_permit_message(revision, &record)));
     }
     let sealed = restored_secrets::for_undo(&run, (revision, &record), &paths);
     let mut undo = Undo { run: &run, sealed, has_secrets: args.secrets, left_out: Vec::new() };

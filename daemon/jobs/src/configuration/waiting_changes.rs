@@ -4,7 +4,9 @@ use super::config_undo::changed_leaves;
 use crate::Run;
 use crate::shared::config_path_permits::permitted_paths;
 use crate::shared::secret_marks::undoable_changes;
+use tiebeam_core::config::sections::DEFINITIONS;
 use tiebeam_core::unconfirmed_changes::UnconfirmedChange;
+use tiebeam_proto::path::covers;
 use tiebeam_proto::record::JobRecord;
 
 pub(crate) fn may_confirm(run: &Run, change: &UnconfirmedChange) -> bool {
@@ -23,7 +25,10 @@ fn has_permit_for_all(run: &Run, job: &str, record: &JobRecord) -> bool {
 pub(crate) fn may_revert(run: &Run, change: &UnconfirmedChange) -> bool {
     may_confirm(run, change)
         || run.history().job_record(&change.job).is_some_and(|record| {
+            // A definition's list of entries may name those of other teams.
+            let has_list = record.change.iter().any(|it| covers(DEFINITIONS, &it.path));
             has_permit_for_all(run, "config_undo", &record)
+                && (!has_list || run.caller_job_visibility().can_see(&record))
                 && (!change.old_values_contain_secrets()
                     || has_permit_for_all(run, "config_set", &record))
         })

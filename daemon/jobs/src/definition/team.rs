@@ -7,7 +7,9 @@
 use super::document::{Definition, Section};
 use super::ownership::short_hash;
 use crate::shared::config_path_permits::{caller_permits_for_job, paths_of_permit};
-use crate::shared::secret_marks::{self, Removal, rules, stored_at, with_marks};
+use crate::shared::secret_marks::{
+    self, Removal, keeps_marks, mark_against_rule, rules, stored_at, with_marks,
+};
 use crate::{JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -111,8 +113,16 @@ pub(super) fn check_schemas(state: &State, definition: &Definition<'_>) -> Resul
             return decline("this definition has not made that schema, so it stays; leave it out");
         }
         let with = |removal| with_marks(config, &covered, Some(entry.fields.clone()), removal);
-        if with(Removal::Allowed) != with(Removal::Ignored) {
+        let (new, old) = (with(Removal::Allowed), stored_at(config, &covered).unwrap_or_default());
+        if new != with(Removal::Ignored) || !new.is_some_and(|it| keeps_marks(&it, &old)) {
             return decline("only an administrator can remove the mark of a secret");
+        }
+        let own = definition.entries(Section::Schemas);
+        let is_foreign = |at: &ConfigPath| own.iter().all(|it| it.name != at.as_str());
+        if let Some(secret) = mark_against_rule(config, (&covered, entry.fields), is_foreign) {
+            let why =
+                format!("another schema has a rule for {secret}: ask an administrator to mark it");
+            return decline(&why);
         }
     }
     Ok(())

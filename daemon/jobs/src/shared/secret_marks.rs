@@ -206,6 +206,42 @@ fn opened_paths(at: &ConfigPath, schema: &Value) -> Vec<ConfigPath> {
     (schema["secret"] == false).then(|| at.clone()).into_iter().chain(below).collect()
 }
 
+/// The paths that a schema marks. The name `*` stands for all other keys of a map.
+fn marked_paths(at: &ConfigPath, schema: &Value) -> Vec<ConfigPath> {
+    if is_secret(schema) {
+        return vec![at.clone()];
+    }
+    let named = properties(schema).map(|(name, part)| (name.as_str(), part));
+    let parts = named.chain(schema.get("additionalProperties").map(|part| ("*", part)));
+    parts.flat_map(|(name, part)| marked_paths(&at.child(name), part)).collect()
+}
+
+/// Whether `new` marks all that `old` does, also a key that it forbids.
+pub(crate) fn keeps_marks(new: &Value, old: &Value) -> bool {
+    marked_paths(&ConfigPath::root(), old).iter().all(|at| {
+        let mut names = at.segments();
+        std::iter::successors(Some(new), |it| subschema(it, &names.next()?)).any(is_secret)
+    })
+}
+
+/// A path that `schema` newly marks, and for which a schema that `is_foreign` has a rule. That rule
+/// would see only the hash.
+pub(crate) fn mark_against_rule(
+    config: &ConfigTree,
+    (covered, schema): (&ConfigPath, &Value),
+    is_foreign: impl Fn(&ConfigPath) -> bool,
+) -> Option<ConfigPath> {
+    let new = marked_paths(covered, schema).into_iter().filter(|at| !is_marked(config, at));
+    let mut checked = new.map(|at| ConfigPath::from_unchecked(at.as_str().trim_end_matches("/*")));
+    checked.find(|secret| {
+        overlapping_schemas(config, secret).iter().any(|(at, other)| {
+            is_foreign(at)
+                && !has_only_marks(other)
+                && has_other_rule(other, secret.segments().skip(at.depth()))
+        })
+    })
+}
+
 fn unmark(schema: &mut Value, mut names: impl Iterator<Item = impl AsRef<str>>) {
     match names.next() {
         None if is_secret(schema) => {

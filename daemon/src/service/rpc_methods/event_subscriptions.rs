@@ -114,20 +114,16 @@ fn next_event_page(
                 | ClusterEventBody::Master { .. }
         )
     };
-    let state = engine.applied.state();
     let may_see_job = |owner: &str, job: &str| {
-        // Most events are those of strangers, whose records need not be read.
-        let is_colleague = || state.groups_of(owner).any(|it| state.is_in_any_group(user, &[it]));
-        let team = || engine.job_record(job).ok()??.0.team.clone();
-        viewer.can_see_job(owner, job, || is_colleague().then(team)?)
+        viewer.can_see_job(owner, job, || engine.job_record(job).ok()??.0.team.clone())
     };
     let may_see =
         |event: &ClusterEvent| is_public(event) || may_see_job(event.user(), event.job_id());
-    let is_wanted = |event: &&ClusterEvent| may_see(event) && filter.matches_event(user, event);
+    let is_wanted = |event: &&ClusterEvent| filter.matches_event(user, event) && may_see(event);
     out.extend(page.events.iter().filter(is_wanted).map(ClusterEvent::to_json));
     let (updates, update_count) = engine.metrics.progress.updates_after(at.progress_count);
     let is_wanted = |update: &&JobProgressUpdate| {
-        may_see_job(&update.user, &update.job) && filter.matches_progress(user, update)
+        filter.matches_progress(user, update) && may_see_job(&update.user, &update.job)
     };
     out.extend(updates.iter().filter(is_wanted).map(JobProgressUpdate::to_json));
     out.retain_mut(|event| {

@@ -195,10 +195,12 @@ pub static TOKEN: Kind = Kind {
 pub static PERMIT: Kind = Kind {
     lifecycle: &[("permit_issue", "issued"), ("permit_revoke", "revoked"), (APPLY, "")],
     concerns: |record, id| {
-        let own = name_in(&record.output["permit"]).filter(|_| record.name.starts_with("permit_"));
-        own.as_deref() == Some(id)
+        let is_it = |permit: &Value| name_in(&permit["permit"]).as_deref() == Some(id);
+        let revoked = record.output.as_array().filter(|_| record.name == "permit_revoke");
+        record.name.starts_with("permit_") && is_it(&record.output)
+            || revoked.is_some_and(|all| all.iter().any(is_it))
             || record.permit.as_deref() == Some(id)
-            || record.applied_permits().any(|(_, it)| name_in(&it["permit"]).as_deref() == Some(id))
+            || record.applied_permits().any(|(_, it)| is_it(it))
     },
     uses: |permit| accounts(permit, &["to"]),
     ..kind("permit", "")

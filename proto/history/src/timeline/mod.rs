@@ -92,7 +92,10 @@ pub fn explain(
     if !question.sees_all && !is(&kinds::JOB) {
         let none = (about.is_some() && report.tally.is_empty() && !has_running)
             .then(|| dated("None concerns it.") + if is(&kinds::PATH) { LOG_HINT } else { "" });
-        sentences.insert(0, format!("You see only your own jobs. {}", none.unwrap_or(counts)));
+        sentences.insert(
+            0,
+            format!("You see only your own and your team's jobs. {}", none.unwrap_or(counts)),
+        );
     } else if report.needs_counts && (about.is_none() || report.tally.sentence().is_some()) {
         sentences.push(counts);
     }

@@ -69,7 +69,7 @@ fn last_change(session: &mut CliSession, path: Option<&Value>) -> Result<Value, 
 /// The paths whose log a permit's holder may read. An administrator, who may read even `users`,
 /// needs none.
 pub(super) fn permitted_paths(session: &mut CliSession) -> Result<Vec<Value>, CliError> {
-    if may_run(session, "config_log", "users")? {
+    if may_run(session, "config_get", "users")? {
         return Ok(Vec::new());
     }
     let list = session.client()?.run("permit_list", json!({}), &StartOptions::volatile())?;
@@ -77,7 +77,16 @@ pub(super) fn permitted_paths(session: &mut CliSession) -> Result<Vec<Value>, Cl
     let has_log = |permit: &&Value| {
         permit["may"].as_array().is_some_and(|may| may.contains(&json!("config_log")))
     };
-    Ok(permits.filter(has_log).filter_map(|it| it["paths"].as_array()).flatten().cloned().collect())
+    let paths = permits.filter(has_log).filter_map(|it| it["paths"].as_array()).flatten();
+    // An auditor's list has the permits of others too.
+    let is_auditor = may_run(session, "config_log", "users")?;
+    let mut own = Vec::new();
+    for path in std::collections::BTreeSet::from_iter(paths.filter_map(Value::as_str)) {
+        if !is_auditor || may_run(session, "config_get", path)? {
+            own.push(path.into());
+        }
+    }
+    Ok(own)
 }
 
 fn fetch_last_revision(session: &mut CliSession, is_unseen: bool) -> Result<u64, CliError> {
