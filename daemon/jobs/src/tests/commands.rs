@@ -383,6 +383,10 @@ fn an_offline_node_stops_later_batches_only_if_its_command_may_have_begun() {
     let mut cluster = Cluster::new();
     let away = JobError::NotRun("was offline, and nothing was begun there".to_owned());
     cluster.environment.script("run-n11", Err(away));
+    let submission = tiebeam_core::fixture::config_set_submission(&cluster.state);
+    let without_commands = tiebeam_core::Job::from_submission(&submission, 1, 0);
+    let without_commands = tiebeam_core::Job { deadline_us: u64::MAX, ..without_commands };
+    *cluster.environment.own_job.lock().unwrap() = Some(without_commands.into());
     let run = json!({"argv": argv(), "batch": 1});
     let ended =
         cluster.exec("root", "command_run", run.clone()).assert_outcome(Failed, "was offline");
@@ -394,6 +398,7 @@ fn an_offline_node_stops_later_batches_only_if_its_command_may_have_begun() {
     let ended = cluster.exec("root", "command_run", limited).assert_outcome(Failed, "was offline");
     assert_eq!(ended.output["13"]["result"], "not_run");
     // The command may be what has taken this node down.
+    *cluster.environment.own_job.lock().unwrap() = None;
     let silent = JobError::Silent("went offline".to_owned());
     cluster.environment.script("run-n11", Err(silent));
     cluster.environment.take_requests();
