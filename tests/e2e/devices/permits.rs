@@ -226,7 +226,7 @@ fn assert_no_permit(school: &PermitFixture) {
 }
 
 #[test]
-fn permit_ends_on_expiry_issuer_demotion_or_holder_deletion() {
+fn permit_outlasts_its_issuer_and_ends_on_expiry_revocation_or_holder_deletion() {
     let Some(school) = PermitFixture::open(1, 1, &[]) else { return };
     let node = school.node();
     let works =
@@ -239,11 +239,10 @@ fn permit_ends_on_expiry_issuer_demotion_or_holder_deletion() {
     let alice = node.create_user("alice", 1102, "exaadm");
     let permit = json!({"to": "group:exausers", "may": MARK, "devices": "t1", "ttl_s": 3600});
     assert_outcome(&node.exec_as(&alice, "permit_issue", permit), "OK");
+    node.output("user_modify", json!({"username": "alice", "group": "monitor"}));
     works();
-    for group in ["monitor", "exaadm"] {
-        node.output("user_modify", json!({"username": "alice", "group": group}));
-        assert_no_permit(&school);
-    }
+    node.output("permit_revoke", json!({"by": "alice"}));
+    assert_no_permit(&school);
 
     school.issue_permit(MARK, json!({}));
     works();

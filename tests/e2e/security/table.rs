@@ -292,7 +292,6 @@ const JOBS: [(&str, JobAccess); 187] = [
     ("st_volume_list", JobAccess::OrGroups(&["exastoradm", "exadbadm"])),
     ("template_apply", JobAccess::Administrators),
     ("template_list", JobAccess::Administrators),
-    // A permit can also allow `retry`: see `services/test_turns.py`.
     ("template_release", JobAccess::Administrators),
     ("template_remove", JobAccess::Administrators),
     ("template_servers", JobAccess::Administrators),

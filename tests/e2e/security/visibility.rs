@@ -102,7 +102,8 @@ fn an_auditor_reads_everything_and_changes_nothing() {
     for job in tiebeam_jobs::JOBS {
         let declared = &job.declaration;
         // A checkpoint changes no record, and an auditor needs one for a bundle.
-        if declared.everyone || declared.name == "history_checkpoint" {
+        let allowed = ["config_log", "history_checkpoint", "user_list"];
+        if declared.everyone || allowed.contains(&declared.name) {
             continue;
         }
         let mut params = declared.example_values()[0].clone();

@@ -104,7 +104,7 @@ def test_by_a_schedule_that_issues_it_again(admin, job, params):
         plan(admin, "schedule_add", {"name": "a", "cron": "@daily", "job": job, "params": params})
 
 
-def test_by_taking_over_the_permits_of_a_colleague(rule, admin):
+def test_by_taking_over_from_a_colleague_who_has_issued_permits(rule, admin):
     kim = rule.user("kim", "exaadm")
     for holder in "kim", "lea":
         rule.run("permit_issue", ON_VALUES, to=holder, by=kim)

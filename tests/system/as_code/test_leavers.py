@@ -22,19 +22,20 @@ def owners(pipeline):
 
 
 @pytest.mark.usefixtures("ann")
-def test_the_commit_that_removes_her_takes_over_her_schedule_and_permits(pipeline):
+def test_the_commit_that_removes_her_takes_over_her_schedule_and_keeps_her_permits(pipeline):
     definition = LISTED | {"users": pipeline.with_admin(DEPLOY)}
     said = pipeline.diff(definition, "--prune", status=DIFFERS) + pipeline.apply(None, "--prune")
     assert owners(pipeline) == ["admin"]
-    assert [permit["by"] for permit in pipeline.read("permit_list")] == ["admin"]
-    assert "permits" not in warnings(said) and "declined" not in warnings(said)
+    assert [permit["by"] for permit in pipeline.read("permit_list")] == ["ann"]
+    assert "which still work" in warnings(said) and "declined" not in warnings(said)
     assert pipeline.diff(None, "--prune") == ""
 
 
 @pytest.mark.usefixtures("ann")
-def test_her_unlisted_permits_still_get_the_warning(pipeline):
+def test_her_unlisted_permits_stay_with_a_warning(pipeline):
     said = pipeline.apply({"users": pipeline.with_admin(DEPLOY)}, "--prune")
-    assert "permits, which end for good" in warnings(said)
+    assert "permits, which still work" in warnings(said)
+    assert [permit["to"] for permit in pipeline.read("permit_list")] == ["deploy"]
 
 
 @pytest.mark.usefixtures("ann")

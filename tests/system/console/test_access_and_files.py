@@ -74,6 +74,31 @@ def test_a_user_is_disabled_and_deleted(page, cluster):
     assert "leaver" not in cluster.output("user_list")
 
 
+def test_a_team_gets_its_permits_and_sees_a_colleagues_job(page, profile, cluster):
+    deploy = {"kind": "act", "params": [{"name": "env"}], "script": "echo shipped"}
+    install(cluster, "ship", deploy=deploy)
+    cluster.output("group_create", groupname="shop", groupid=3400)
+    for fields, shown in [
+        ({"may": "team", "paths": "app/shop"}, "cluster_apply on app/shop"),
+        ({"may": "ship_deploy", "where": "{env: [dev, staging]}"}, "with env: dev or staging"),
+    ]:
+        visit(page, "access")
+        button(page, "Issue a permit").click()
+        page.get_by_text("More", exact=True).click()
+        fill(page, to="group:shop", **fields)
+        preview_and_start(page)
+        visit(page, "access")
+        expect(row(card(page, "Permits"), "group:shop").last).to_contain_text(shown)
+    job = cluster.user("ci", "shop").exec("ship_deploy", {"env": "dev"}).job_id
+    cluster.user("dana", "shop")
+    hers = profile.open(cluster.nodes[0], "jobs", "dana")
+    button(row(hers, "ship_deploy"), job).click()
+    expect(hers.locator("main")).to_contain_text("shipped")
+    for permit in cluster.output("permit_list"):
+        cluster.output("permit_revoke", permit=permit["permit"])
+    cluster.output("plugin_remove", plugin_name="ship")
+
+
 def test_a_plain_user_manages_own_tokens_and_sees_nothing_else(profile, cluster):
     bob = cluster.user("bob", "exausers")
     page = profile.open(cluster.nodes[0], "access", "bob")

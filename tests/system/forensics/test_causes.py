@@ -304,11 +304,22 @@ def test_the_use_of_a_revoked_token_counts_for_its_user(cluster, leak):
 def test_the_answer_about_a_user_begins_with_a_lost_right(cluster, alice):
     dave, robot = cluster.user("dave", "exaadm"), cluster.user("robot", "exausers")
     dave.exec("permit_issue", {"to": "robot", "may": ["config_set"], "paths": "app/release"})
-    change = alice.exec("user_modify", {"username": "dave", "group": "exausers"}).job_id
+    change = alice.exec("permit_revoke", {"by": "dave"}).job_id
     with pytest.raises(tiebeam.Forbidden):
         robot.config_set("app/release", 1)
     wait_for("the denial", lambda: "1 refused" in told(cluster, "robot", None))
     assert_names(told(cluster, "robot", 3), "denied", "permit", "alice", change)
+
+
+def test_the_end_of_a_permit_is_not_blamed_on_its_issuer(cluster, alice):
+    issuer, _ = cluster.user("issuer", "exaadm"), cluster.user("retired", "exausers")
+    issued = issuer.exec("permit_issue", {"to": "retired", "may": ["config_get"], "paths": "app/a"})
+    harmless, cause = (
+        wait_for_record(cluster, alice.exec("user_delete", {"username": name}).job_id)
+        for name in ("issuer", "retired")
+    )
+    text = told(cluster, f"permit:{issued.output['permit']}", None)
+    assert not missing(text, cause) and missing(text, harmless), text
 
 
 def test_a_failed_run_names_what_changed_before_its_schedule(cluster, alice):

@@ -50,7 +50,8 @@ def assert_sees_nothing(eve, subjects, **period):
         answer = ask(eve, about, **period)
         assert [row for row in answer["rows"] if row["who"] != "eve"] == [], answer
         assert len(answer["answers"]) == 1, answer
-        assert answer["answers"][0].startswith("You see only your own and your team's jobs."), answer
+        limit = "You see only your own and your team's jobs."
+        assert answer["answers"][0].startswith(limit), answer
 
 
 def roll_out(template, change):

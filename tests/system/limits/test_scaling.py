@@ -72,7 +72,10 @@ BOUNDED = {
         firmware_update="require",
     ),
     "its names come from a fixed set": parameters(
-        device_set="bmc pdu pins unset", general_settings="changes", settings_list="sections"
+        device_set="bmc pdu pins unset",
+        general_settings="changes",
+        permit_issue="where",
+        settings_list="sections",
     ),
     "a node has 64 labels at most": parameters(node_label="set delete"),
     "it has 128 paths at most": parameters(config_change="set delete expect"),

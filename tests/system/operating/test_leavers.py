@@ -10,6 +10,11 @@ import tiebeam
 from lab.buckets import add_bucket, problems, put, request
 from lab.cluster import PATIENCE, wait_for
 
+DEPARTURES = [
+    ("user_delete", {}),
+    ("user_modify", {"login_enabled": False}),
+    ("user_modify", {"group": "exausers"}),
+]
 _numbers = itertools.count()
 
 
@@ -46,14 +51,7 @@ def owner_of(cluster, schedule):
     return next(row["user"] for row in cluster.output("schedule_list") if row["name"] == schedule)
 
 
-@pytest.mark.parametrize(
-    ("job", "params"),
-    [
-        ("user_delete", {}),
-        ("user_modify", {"login_enabled": False}),
-        ("user_modify", {"group": "exausers"}),
-    ],
-)
+@pytest.mark.parametrize(("job", "params"), DEPARTURES)
 def test_a_dry_run_names_what_stops_and_take_over_keeps_it(cluster, job, params):
     name, service = leaver(cluster)
     warnings = str(cluster.client.exec(job, params | {"username": name}, dry_run=True).warnings)
@@ -61,17 +59,45 @@ def test_a_dry_run_names_what_stops_and_take_over_keeps_it(cluster, job, params)
         assert words in warnings
     assert (f"own of {name}" in warnings) == ("group" not in params)
     warnings = str(cluster.exec(job, params, username=name, take_over=True).check().warnings)
-    assert "end for good" not in warnings and "declined" not in warnings
+    assert "permits, which still work" in warnings and "declined" not in warnings
     service.config_set("app/web/port", 1)
     assert owner_of(cluster, f"s-{name}") == "admin"
-    assert name not in [row["to"] for row in cluster.output("permit_list")]
+    permits = cluster.output("permit_list")
+    assert name not in [row["to"] for row in permits] and name in [row["by"] for row in permits]
+
+
+@pytest.mark.parametrize(("job", "params"), DEPARTURES)
+def test_permits_outlast_their_issuer_until_they_are_revoked(cluster, job, params):
+    (name, service), (_, bystander) = leaver(cluster), leaver(cluster)
+    warnings = str(cluster.exec(job, params, username=name).check().warnings)
+    assert f"{name} has issued these permits, which still work" in warnings
+    assert f"tiebeam permit revoke --by {name}" in warnings
+    service.config_set("app/web/port", 1)
+    cluster.cli("permit", "revoke", "--by", name)
+    with pytest.raises(tiebeam.Forbidden):
+        service.config_set("app/web/port", 2)
+    bystander.config_set("app/web/port", 3)
+    assert "no permit is by" in cluster.exec("permit_revoke", by=name).description
+
+
+def test_a_permit_to_oneself_does_not_return_with_a_promotion(cluster):
+    name, _ = leaver(cluster)
+    for group in ("exausers", "exaadm", "exausers"):
+        cluster.output("user_modify", username=name, group=group)
+        assert name not in [row["to"] for row in cluster.output("permit_list")]
+
+
+def test_a_revocation_takes_either_a_number_or_an_issuer(cluster):
+    for params in ({}, {"permit": 1, "by": "admin"}):
+        with pytest.raises(tiebeam.InvalidParameter):
+            cluster.client.exec("permit_revoke", params)
 
 
 def test_an_undo_that_removes_a_user_warns_too(cluster):
     name, _ = leaver(cluster)
     [created] = cluster.output("config_log", path=f"users/{name}", limit=1)
     warnings = str(cluster.exec("config_undo", revision=created["revision"]).check().warnings)
-    assert "end for good" in warnings and f"s-{name}" in warnings
+    assert "which still work" in warnings and f"s-{name}" in warnings
     cluster.output("schedule_resume", name=f"s-{name}", take_over=True)
     assert owner_of(cluster, f"s-{name}") == "admin"
 

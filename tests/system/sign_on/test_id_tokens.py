@@ -209,6 +209,22 @@ def test_claims_may_be_pointers_and_a_mail_address_must_not_be_unverified(cluste
     assert entry(cluster, "jane@example.org")["group"] == "exaadm"
 
 
+@pytest.mark.parametrize("claim", ["name_claim", "groups_claim"])
+def test_only_a_true_or_absent_email_verified_lets_an_address_count(provider, claim):
+    address = f"{claim}@example.org"
+    provider.set_up(groups={"exaadm": [address, "/staff"]}, **{claim: "email"})
+    claims = {"sub": claim, "email": address, "preferred_username": claim}
+    for verified in (False, "false", "", 0):
+        assert "not verified" in provider.log_in(claims | {"email_verified": verified}).text
+    for verified in (True, "true", None):
+        assert "result" in provider.log_in(claims | {"email_verified": verified}).json()
+
+
+def test_an_unverified_address_that_gives_neither_name_nor_groups_is_ignored(provider):
+    claims = {"email": "kim@example.org", "email_verified": False}
+    assert "result" in provider.log_in(claims).json()
+
+
 def test_an_unknown_key_reads_the_keys_again_but_not_each_time(provider):
     began = time.monotonic()
     assert provider.log_in().is_success

@@ -63,7 +63,9 @@ def test_a_leaver_loses_sessions_and_tokens_until_a_good_login(cluster, slapd):
 
 
 @pytest.mark.parametrize("new_group", [None, pytest.param("staff", marks=pytest.mark.long)])
-def test_problems_name_the_schedules_and_permits_that_stopped(cluster, slapd, new_group):
+def test_problems_name_the_schedules_that_stopped_and_the_permits_that_stay(
+    cluster, slapd, new_group
+):
     name, token, _ = logged_in(cluster, slapd, "ops")
     service, schedule = f"service-{name}", f"nightly-{name}"
     outsider = cluster.user(service, "exausers")
@@ -75,12 +77,14 @@ def test_problems_name_the_schedules_and_permits_that_stopped(cluster, slapd, ne
     assert token_status(cluster, token) == 401
     shown = cluster.cli("status", check=False).stdout
     assert schedule in shown and "(config_set on app/web)" in named_problems(cluster)
+    assert "These permits still work" in named_problems(cluster)
+    outsider.config_set("app/web", 1)
     public = problems(cluster, cluster.master()) + str(outsider.exec("cluster_info").output)
     assert public.count("permits have stopped") == 2 and name not in public
     cluster.output("schedule_resume", name=schedule, take_over=True)
     assert schedule not in named_problems(cluster)
     cluster.output("user_modify", username=name, login_enabled=False)
-    assert "permits have" not in named_problems(cluster)
+    assert "permits" not in named_problems(cluster)
 
 
 @pytest.mark.parametrize(

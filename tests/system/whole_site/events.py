@@ -292,7 +292,9 @@ def _replace_owner(site, moment, job, **params):
     params["username"] = site.owner
     site.owner, successor = site.hire()
     warnings = " ".join(successor.exec(job, params, dry_run=True).warnings)
-    for word in ("permit", "service", "schedule", "ticker"):
+    # A permit stays with its first issuer.
+    is_issuer = params["username"] in [it["by"] for it in successor.exec("permit_list").output]
+    for word in ["schedule", "ticker"] + ["permit", "service"] * is_issuer:
         assert word in warnings, f"the dry run of {job} does not name {word}: {warnings!r}"
     with moment:
         change = successor.exec(job, params | {"take_over": True}, reason=site.unique("review"))
