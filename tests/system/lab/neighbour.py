@@ -23,14 +23,15 @@ def prepared(name):
     return folder if (folder / "prepared").exists() else lacking(f"{name}: run tests/prepare")
 
 
-def certificate(folder, host):
-    """Writes `authority.pem`, and `cert.pem` with `key.pem` for an IP address."""
+def certificate(folder, *hosts):
+    """Writes `authority.pem`, and `cert.pem` with `key.pem` for IP addresses."""
     new = [need("openssl"), "req", "-x509", "-nodes", "-newkey", "ec"]
     new += ["-pkeyopt", "ec_paramgen_curve:P-256"]
     root = "-subj /CN=authority -keyout authority.key -out authority.pem"
     leaf = "-subj /CN=server -keyout key.pem -out cert.pem -CA authority.pem -CAkey authority.key"
     # Debian 12's pgBackRest looks for an address among the DNS names.
-    leaf += f" -addext subjectAltName=IP:{host},DNS:{host} -addext basicConstraints=CA:FALSE"
+    names = ",".join(f"IP:{host},DNS:{host}" for host in hosts)
+    leaf += f" -addext subjectAltName={names} -addext basicConstraints=CA:FALSE"
     for arguments in (root, leaf):
         printed_by(*new, *arguments.split(), cwd=folder)
 
