@@ -152,7 +152,9 @@ async fn job_exec(
         engine.volatile.insert(&volatile_result_owner_key(&engine, &call), &result, true);
         return result_to_json(result);
     }
-    let _awaits = ApplyWaiterCountGuard::begin(&engine.cluster);
+    // Each read of Consul's API is linearizable, so a majority is enough for its writes.
+    let awaits_members = !call.facts.path.starts_with(tiebeamd_front::consul::PREFIX);
+    let _awaits = awaits_members.then(|| ApplyWaiterCountGuard::begin(&engine.cluster));
     // Build a warning for each job parameter that has a number where a string is expected. This
     // must happen here, on the raw parameters. Submitting the job converts such numbers to strings,
     // so the job's own code cannot detect them.
@@ -170,6 +172,9 @@ async fn job_exec(
     };
     let answer = match (record, until) {
         (None, _) => None,
+        (Some(record), _) if !awaits_members => {
+            Some(job_result_visibility::job_result_for_user(&engine, &call, &record))
+        }
         (Some(record), None) => Some(wait_for_committed_result(&engine, &call, &record).await),
         (Some(record), Some(until)) => {
             // Wait for the other nodes to apply the job's config change, but not beyond the
