@@ -111,6 +111,21 @@ def test_a_second_bad_value_does_not_reach_those_that_the_first_held_up(service,
     assert_stays(lambda: len(fleet.loaded("bad too") - {failed.host}), 1, seconds=4)
 
 
+@long
+def test_a_deletion_reaches_one_of_the_servers_that_also_read_own_paths(service, make_fleet):
+    admin, flag = service.cluster.client, f"{service.path}/flag"
+    reads, text = [flag, f"{service.path}/hosts/{{node}}"], "{{ VALUE.flag | default('bad') }}"
+    fleet = make_fleet(service, 0, first={"flag": "on"}, reads=reads, text=text)
+    for _ in range(8):
+        member = fleet.add()
+        admin.config_set(f"{service.path}/hosts/{member.host}", 1)
+        member.start().wait_for_log("changed:")
+    fleet.wait_until_current()
+    admin.config_delete(flag)
+    failed = fleet.wait_until_held_up()
+    assert_stays(lambda: fleet.loaded("bad"), {failed.host})
+
+
 def test_a_team_lets_only_its_own_servers_go_on(cluster, service, make_fleet):
     team = Service(cluster, may=["config_get", "config_set"])
     own, foreign = make_fleet(team, 3), make_fleet(service, 2)

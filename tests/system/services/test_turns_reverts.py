@@ -8,7 +8,7 @@ from lab.answers import assert_names
 from lab.cluster import PATIENCE, program, wait_for
 from lab.records import wait_for_record
 from lab.render import Renderer, mark_secret
-from lab.servers import listing, report
+from lab.servers import listing, report, wait_for_state
 from lab.turns import assert_stays
 from lab.watchers import Service
 
@@ -53,6 +53,11 @@ def set_and_wait(service, value, *flags, status):
     ended = service.cluster.cli("config", "set", service.path, value, "--wait", *flags, check=False)
     assert ended.returncode == status, ended.stdout + ended.stderr
     return ended.stderr
+
+
+def begin_to_set_and_wait(service, value, folder):
+    argv = [program("tiebeam"), "config", "set", service.path, value, "--wait"]
+    return Renderer(argv, service.cluster.cli_environment(), folder / "waiting")
 
 
 @pytest.mark.parametrize("judge", ["verify", "check"], ids=["with-turns", "without"])
@@ -126,6 +131,25 @@ def test_a_server_with_an_earlier_fault_reverts_nothing(cluster, service, make_f
     assert_not_reverted(cluster, make_fleet, job)
 
 
+@long
+def test_a_stopped_server_does_not_revert_its_bad_value_once_that_is_set_again(service, make_fleet):
+    fleet = make_fleet(service, 1)
+    [stopped] = fleet.members
+    stopped.refuse("two")
+    service.set("two")
+    fleet.wait_for("failing", stopped)
+    stopped.shut_down()
+    service.set("one")
+    for _ in range(2):
+        fleet.add().start()
+    fleet.wait_for("current", *fleet.others(stopped))
+    words = ["config", "set", service.path, "two", "--confirm-within", "10m", "--wait"]
+    # The stopped server is awaited until it counts as gone, after 90 s.
+    service.cluster.cli(*words, limit=90 + PATIENCE)
+    assert service.cluster.client.config_get(service.path) == "two"
+    assert {member.text() for member in fleet.others(stopped)} == {"two"}
+
+
 def test_a_wait_fails_with_a_server_that_takes_no_turns(cluster, service, make_fleet):
     make_fleet(service, 1, judge="check")
     said = set_and_wait(service, "bad", status=1)
@@ -166,8 +190,7 @@ def test_a_wait_ends_with_the_last_living_server(cluster, service, make_fleet, t
     gone.shut_down(signal.SIGTERM)
     wait_for("calm", lambda: not listing(cluster, coverage=True).output["unknown_for_s"], pause=1)
     slow.watcher.process.send_signal(signal.SIGSTOP)
-    argv = [program("tiebeam"), "config", "set", service.path, "two", "--wait"]
-    with Renderer(argv, cluster.cli_environment(), tmp_path / "waiting") as waiting:
+    with begin_to_set_and_wait(service, "two", tmp_path) as waiting:
         wait_for("the others", lambda: len(fleet.loaded("two")) == len(others))
         assert_stays(waiting.process.poll, None, seconds=3)
         slow.watcher.process.send_signal(signal.SIGCONT)
@@ -182,3 +205,47 @@ def test_a_wait_expects_more_servers_after_a_start(make_cluster, make_fleet):
     make_fleet(service, 1)
     set_and_wait(service, "two", status=0)
     assert not listing(cluster, coverage=True).output["unknown_for_s"]
+
+
+@long
+def test_a_wait_expects_the_servers_of_a_restarted_node(make_cluster, make_fleet, tmp_path):
+    cluster = make_cluster()
+    service = Service(cluster)
+    watchers = [member.watcher.process for member in make_fleet(service, 2).members]
+    for watcher in watchers:
+        watcher.send_signal(signal.SIGSTOP)
+    cluster.master().restart()
+    with begin_to_set_and_wait(service, "bad", tmp_path) as waiting:
+        wait_for("the change", lambda: cluster.client.config_get(service.path) == "bad")
+        assert_stays(waiting.process.poll, None)
+        for watcher in watchers:
+            watcher.send_signal(signal.SIGCONT)
+        assert waiting.process.wait(PATIENCE) == 1
+        assert "has failed with this change" in waiting.log()
+
+
+@long
+def test_a_wait_names_an_earlier_failure_after_the_other_servers(service, make_fleet, tmp_path):
+    fleet = make_fleet(service, 3)
+    *sound, edited = fleet.members
+    edited.file.write_text("by hand")
+    service.set("two")
+    fleet.wait_for("current", *sound)
+    fleet.wait_for("failing", edited)
+    # A report gives the age of a failure in whole seconds.
+    assert_stays(edited.text, "by hand", seconds=2)
+    fleet.hold()
+    with begin_to_set_and_wait(service, "three", tmp_path) as waiting:
+        fleet.wait_for_reloads(1)
+        assert waiting.process.poll() is None
+        fleet.let_go()
+        assert waiting.process.wait(PATIENCE) == 1
+        assert [member.text() for member in sound] == ["three"] * 2
+        assert f"{edited.host} lacks this change, and was failing before it" in waiting.log()
+
+
+def test_a_new_parent_awaits_no_reader_of_an_absent_sibling(cluster, service):
+    with service:
+        report(service, "web001", tried=None)
+        wait_for_state(service, "behind")
+        cluster.cli("config", "set", f"{service.parent}/billing", "1", "--wait")

@@ -176,6 +176,24 @@ def test_whoever_may_undo_all_paths_reverts_an_administrators_change(cluster, te
     cluster.output("config_confirm", job_id=wider)
 
 
+def test_only_its_own_team_reverts_a_definition_with_a_name(cluster, team, other):
+    def apply(by, definition, **options):
+        return by.exec("cluster_apply", {"definition": definition}, **options).job_id
+
+    def company(**own):
+        values = team.definition(**own)["values"] | other.definition(salary=1)["values"]
+        return {"name": f"above-{team.name}", "values": values}
+
+    apply(cluster.client, company(port=1))
+    job = apply(cluster.client, company(port=2, pool=2), confirm_within_s=3600)
+    refused = team.dana.run("config_revert", job_id=job)
+    assert not refused.ok and other.name not in str([refused.description, refused.output])
+    cluster.output("config_confirm", job_id=job)
+    own = apply(team.ci, team.definition(own=1), confirm_within_s=3600)
+    team.dana.shell(f"revert {own}")
+    assert team.stored() == {"port": 2, "pool": 2}
+
+
 def test_the_revert_of_a_secret_also_needs_config_set(cluster):
     team, (old, new) = Team(cluster, may=["config_undo"]), (new_password(), new_password())
     cluster.client.config_set(f"{team.path}/pw", old, secret=True)
@@ -218,3 +236,16 @@ def test_an_auditors_permit_does_not_narrow_the_log(cluster, team):
     assert auditor.exec("config_log").output == cluster.output("config_log")
     read = auditor.exec("config_log", {"path": team.path, "values": True}).job_id
     assert not team.dana.sees(read), "it may show more than the permit covers"
+
+
+def test_an_auditor_undoes_and_promotes_as_any_member(cluster, team, other):
+    auditor, staging = Person(cluster, "auditor", team.name), f"{team.path}/staging"
+    auditor.config_set(f"{team.path}/prod/port", 0)
+    job = auditor.config_set(f"{staging}/port", 1).job_id
+    auditor.config_set(f"{staging}/port", 2)
+    wait_for_record(cluster, change(other))
+    auditor.shell("config undo last --yes")
+    wait_for_record(cluster, change(other, value=2))
+    auditor.shell(f"config promote {job} --from {staging} --to {team.path}/prod --yes")
+    assert team.stored() == {"staging": {"port": 1}, "prod": {"port": 1}}
+    assert other.stored() == {"port": 2}

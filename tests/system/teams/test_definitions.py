@@ -121,6 +121,36 @@ def test_a_secret_keeps_its_mark(team):
     assert password not in str(team.ci.config_get(team.path))
 
 
+@pytest.mark.parametrize("place", ["app", "the team's path"])
+def test_a_mark_does_not_hide_a_value_from_an_administrators_rule(cluster, team, place):
+    def marking(key):
+        return team.definition(port=80) | {"schemas": {f"{team.path}/{key}": {"secret": True}}}
+
+    path, rules = team.path, {"properties": {"url": {"pattern": "^https:"}}}
+    if place == "app":
+        path, rules = "app", {"properties": {team.name: rules}}
+    cluster.output("config_schema_set", path=path, schema=rules)
+    for job in JOBS:
+        result = team.ci.run(job, definition=marking("url"))
+        assert result.name == "DECLINED" and f"a rule for {team.path}/url" in result.description
+    assert "pattern" in team.ci.run("config_set", path=f"{team.path}/url", value="ftp:").description
+    for _ in range(2):
+        apply(team.ci, marking("pw")).check()
+    team.ci.config_set(f"{team.path}/pw", password := new_password())
+    assert password not in str(team.ci.config_get(team.path))
+
+
+def test_a_schema_that_forbids_a_marked_key_does_not_take_its_mark(cluster, team):
+    path, mark = f"{team.path}/m", {"properties": {"key": {"secret": True}}}
+    cluster.output("config_schema_set", path=path, schema=mark)
+    closed = team.definition() | {"schemas": {path: {"additionalProperties": False}}}
+    for job in JOBS:
+        result = team.ci.run(job, definition=closed)
+        assert result.name == "DECLINED" and "mark of a secret" in result.description
+    team.ci.config_set(f"{path}/key", password := new_password())
+    assert password not in str(team.ci.config_get(team.path))
+
+
 @pytest.mark.parametrize("job", JOBS)
 def test_without_reveal_no_rule_is_tested_on_a_stored_secret(team, job):
     store_secret(team, "abc")

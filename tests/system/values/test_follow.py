@@ -1,6 +1,7 @@
 """One read has the values with their secrets, and Python's `follow_values` repeats it."""
 
 import asyncio
+import json
 import re
 
 import pytest
@@ -125,6 +126,26 @@ def test_a_read_is_recorded_once_for_each_token_path_and_version(cluster, admin,
     reads = sorted((it["object"], it["token"]) for it in records)
     assert reads == [(chat.prod, "web")] * 2 + [(chat.secret, "other"), (chat.secret, "web")]
     assert password not in str(records)
+
+
+@pytest.mark.long
+def test_a_read_is_recorded_for_each_of_many_addresses(cluster, chat):
+    chat.add_secret()
+    sources = [f"127.1.0.{number}" for number in range(1, 151)]
+    for source in sources:
+        with chat:
+            line = chat.connect()
+            line.http.source_address = (source, 0)
+            line.values(paths=chat.paths, reveal=True).result()
+
+    def reads():
+        lines = cluster.cli("history", "export", "--by", chat.name).stdout.splitlines()
+        records = [json.loads(line)["record"] for line in lines]
+        records = [it for it in records if it.get("audit") == "secret_read"]
+        return sorted((it["source"], it.get("object"), it.get("token")) for it in records)
+
+    wait_for("the records", lambda: len(reads()) >= len(sources), pause=0.5)
+    assert reads() == sorted((source, chat.prod, "web") for source in sources)
 
 
 def test_only_a_change_of_the_merged_values_is_given(admin, chat, client):
