@@ -207,7 +207,8 @@ class BuiltInJobs(Generic[R]):
         Make the cluster match a definition. Changes all entries in one revision, or none. An entry
         has the parameters of the job that creates it, and replaces the stored one. Passwords,
         tokens, holds, pins and pauses stay. An equal definition changes nothing. Returns
-        `{changes}`, and the permits that it has `issued` and `revoked`.
+        `{changes}`, and the permits that it has `issued` and `revoked`. A permit covers a
+        definition that has a `name`, and only values and schemas within its paths.
 
         Args:
             definition: a map of sections, as cluster_export returns it
@@ -351,14 +352,15 @@ class BuiltInJobs(Generic[R]):
         Run a program on nodes. Runs `argv` on each node, never through a shell, and waits for it to
         end. Each node's settings file must list the program in `exec.allow` and the user in
         `exec.users`. With `batch`, the nodes run in groups, one after another, and no further group
-        starts once `stop_after_failures` nodes have failed. The job waits up to `timeout_s` for an
-        offline node. Unless `leave` is given, processes that outlive the program are terminated and
-        listed in a warning. Returns `{node: {result, status, output, output_bytes, truncated}}`. A
-        node that was not reached has the result `not_run`. If any node fails, the job fails and its
-        message names the node. `env` and `stdin` are recorded only as salted hashes. Their values
-        are withheld from the output, except for words such as `true`, short numbers, and the
-        variables in `env_public`. `argv` is recorded in plaintext, so pass secrets through `stdin`.
-        A program cannot gain privileges (`sudo` fails), so use `user: root` instead.
+        starts after a failure, unless `stop_after_failures` says so. The job waits up to
+        `timeout_s` for an offline node. Unless `leave` is given, processes that outlive the program
+        are terminated and listed in a warning. Returns `{node: {result, status, output,
+        output_bytes, truncated}}`. A node that was not reached has the result `not_run`. If any
+        node fails, the job fails and its message names the node. `env` and `stdin` are recorded
+        only as salted hashes. Their values are withheld from the output, except for words such as
+        `true`, short numbers, and the variables in `env_public`. `argv` is recorded in plaintext,
+        so pass secrets through `stdin`. A program cannot gain privileges (`sudo` fails), so use
+        `user: root` instead.
 
         Args:
             argv: the full path of the program, followed by its arguments
@@ -374,7 +376,7 @@ class BuiltInJobs(Generic[R]):
             batch: how many nodes to run on at once, one group after another: a number or "20%"
                 (default: all)
             stop_after_failures: start no more groups after this many nodes have failed; the
-                remaining nodes are `not_run`
+                remaining nodes are `not_run` (default: 1, but no limit in a job that only reads)
             leave: leave processes running that outlive the program, instead of terminating them
         """
     def config_blame(
@@ -419,8 +421,8 @@ class BuiltInJobs(Generic[R]):
         job_id: str,
     ) -> R:
         """
-        Keep a change that was made with `confirm_within_s`. Only the change's user and `exaadm` can
-        confirm it. The job fails if the change is already confirmed or reverted.
+        Keep a change that was made with `confirm_within_s`. Only the change's user, its team and
+        `exaadm` can confirm it. The job fails if the change is already confirmed or reverted.
 
         Args:
             job_id: the job that made the change
@@ -429,6 +431,7 @@ class BuiltInJobs(Generic[R]):
         self, *,
         path: str,
         expect_revision: int | str | None = ...,
+        match: str | None = ...,
     ) -> R:
         """
         Delete a path from the `app` section of the configuration. Deletes the value at `path` and
@@ -440,6 +443,8 @@ class BuiltInJobs(Generic[R]):
         Args:
             path: the path to delete, below `app`, such as app/web/port
             expect_revision: the expected revision of the last change at or below the path
+            match: which keys of Consul's API to delete: `key` is a value that is no map, `below` is
+                all in the map, and `prefix` is all whose path begins with this text
         """
     def config_diff(
         self, *,
@@ -548,9 +553,9 @@ class BuiltInJobs(Generic[R]):
     ) -> R:
         """
         Revert a change that waits for its confirmation. Makes a new revision with the old values,
-        including secrets. Only the change's user and `exaadm` can revert it, and the master does so
-        when the time is over. A path that has changed since is left as it is, with a warning.
-        Returns the diff.
+        including secrets. Whoever may confirm the change, or undo all its paths, can revert it, and
+        the master does so when the time is over. A path that has changed since is left as it is,
+        with a warning. A change that is reverted already is no error. Returns the diff.
 
         Args:
             job_id: the job that made the change
@@ -607,6 +612,7 @@ class BuiltInJobs(Generic[R]):
         secrets: Sequence[Any] | None = ...,
         plain: Sequence[Any] | None = ...,
         forget_old: bool | None = ...,
+        as_text: bool | None = ...,
     ) -> R:
         """
         Set a value in the `app` section of the configuration. Replaces the value at `path` and
@@ -628,6 +634,8 @@ class BuiltInJobs(Generic[R]):
                 clear, now and from now on
             forget_old: keep none of the old secrets of this path, so that no undo brings a leaked
                 one back
+            as_text: treat `value` as the text of a key of Consul's API: it replaces no map, and is
+                stored as a number, a boolean or a list if the schema or the old value has that type
         """
     def config_undo(
         self, *,
@@ -1383,14 +1391,16 @@ class BuiltInJobs(Generic[R]):
         strict: bool | None = ...,
     ) -> R:
         """
-        Block other users' actions on devices. A job that is already running starts no further
-        escalation step. `force` does not override a hold. Returns the host lists `{held, summary}`.
+        Put devices aside, and block other users' actions on them. A job that is already running
+        starts no further escalation step. `force` does not override a hold. Returns the host lists
+        `{held, summary}`.
 
         Args:
             devices: the devices: names, ranges such as n[01-20], `all`, `group:g`, `label=value`,
                 `maker=GIGA*`, `failed:JOB`, `!not-these`
             why: the explanation shown to users whose jobs are declined
-            strict: also block your own actions and updates, until device_release (default: false)
+            strict: also block your own calls that name it alone, until device_release (default:
+                false)
         """
     def device_import(
         self, *,
@@ -1443,6 +1453,7 @@ class BuiltInJobs(Generic[R]):
         stop_after_failures: int | str | None = ...,
         busy: bool | None = ...,
         force: bool | None = ...,
+        rule: str | None = ...,
     ) -> R:
         """
         Power devices on or off, reset or cycle them through their BMCs. `off` cuts the power
@@ -1456,12 +1467,15 @@ class BuiltInJobs(Generic[R]):
                 `maker=GIGA*`, `failed:JOB`, `!not-these`
             to: the power action: on, off, soft_off, reset or cycle ["on", "off", "soft_off",
                 "reset", "cycle"]
-            batch: how many devices to handle at once, at most 200: a number or "5%" (default: 50)
-            stop_after_failures: start no more devices after this many failures (default: 5 for a
-                restart of more than 10 devices)
+            batch: how many devices to handle at once, at most 200: a number or "5%" (default: 10%
+                for a restart, at most 50; 200 to switch off; otherwise 50)
+            stop_after_failures: start no more devices after this many failures (default: 1 with
+                `batch`; else as many as a restart or program takes at once, at most 5; no limit to
+                switch off)
             busy: proceed even if the machine has jobs, users or VMs (default: false)
             force: proceed even if per_day is exceeded or the BMC is busy; requires a reason
                 (default: false)
+            rule: act only if this advice rule still applies directly before the first request
         """
     def device_reboot(
         self, *,
@@ -1474,6 +1488,7 @@ class BuiltInJobs(Generic[R]):
         stop_after_failures: int | str | None = ...,
         busy: bool | None = ...,
         force: bool | None = ...,
+        rule: str | None = ...,
         boot: str | None = ...,
         boot_mode: str | None = ...,
         require: Sequence[Any] | None = ...,
@@ -1482,9 +1497,10 @@ class BuiltInJobs(Generic[R]):
         Restart devices by ssh, escalating to shutdown, reset, cycle or outlets. Succeeds once
         probes have seen the machine go down and come back, and each of its own checks that passed
         before passes again. A device is declined if it is held, is in use or was restarted too
-        often. With several devices, each gets its own child job. Cluster nodes are restarted last,
-        and never so that the cluster loses its majority. A dry run reports what would be tried.
-        Returns `{device: {result, by, down_after_s, up_after_s, attempts}}`.
+        often. With several devices, each gets its own child job, a tenth of them at once, and
+        machines that a person has put aside are left alone. Cluster nodes are restarted last, and
+        never so that the cluster loses its majority. A dry run reports what would be tried. Returns
+        `{device: {result, by, down_after_s, up_after_s, attempts}}`.
 
         Args:
             devices: the devices: names, ranges such as n[01-20], `all`, `group:g`, `label=value`,
@@ -1494,12 +1510,15 @@ class BuiltInJobs(Generic[R]):
             drain: drain it in Slurm or vCenter first, and wait for its jobs or VMs (default: false)
             drain_s: seconds that a drain may take (default: 14 days)
             resume: resume the machine in Slurm or vCenter once it is up (default: false)
-            batch: how many devices to handle at once, at most 200: a number or "5%" (default: 50)
-            stop_after_failures: start no more devices after this many failures (default: 5 for a
-                restart of more than 10 devices)
+            batch: how many devices to handle at once, at most 200: a number or "5%" (default: 10%
+                for a restart, at most 50; 200 to switch off; otherwise 50)
+            stop_after_failures: start no more devices after this many failures (default: 1 with
+                `batch`; else as many as a restart or program takes at once, at most 5; no limit to
+                switch off)
             busy: proceed even if the machine has jobs, users or VMs (default: false)
             force: proceed even if per_day is exceeded or the BMC is busy; requires a reason
                 (default: false)
+            rule: act only if this advice rule still applies directly before the first request
             boot: `network` boots once by PXE, which may reinstall the machine ["network"]
             boot_mode: with `boot`: uefi or legacy (default: unchanged by Redfish, uefi by IPMI)
                 ["uefi", "legacy"]
@@ -1554,6 +1573,7 @@ class BuiltInJobs(Generic[R]):
         stop_after_failures: int | str | None = ...,
         busy: bool | None = ...,
         force: bool | None = ...,
+        rule: str | None = ...,
     ) -> R:
         """
         Run a program for devices, such as a reimage, loan or return. The program must have been
@@ -1565,12 +1585,15 @@ class BuiltInJobs(Generic[R]):
                 `maker=GIGA*`, `failed:JOB`, `!not-these`
             program: the name of the program
             with_: the values for the program's `params`, such as {version: "2.4"}
-            batch: how many devices to handle at once, at most 200: a number or "5%" (default: 50)
-            stop_after_failures: start no more devices after this many failures (default: 5 for a
-                restart of more than 10 devices)
+            batch: how many devices to handle at once, at most 200: a number or "5%" (default: 10%
+                for a restart, at most 50; 200 to switch off; otherwise 50)
+            stop_after_failures: start no more devices after this many failures (default: 1 with
+                `batch`; else as many as a restart or program takes at once, at most 5; no limit to
+                switch off)
             busy: proceed even if the machine has jobs, users or VMs (default: false)
             force: proceed even if per_day is exceeded or the BMC is busy; requires a reason
                 (default: false)
+            rule: act only if this advice rule still applies directly before the first request
         """
     def device_set(
         self, *,
@@ -2287,7 +2310,7 @@ class BuiltInJobs(Generic[R]):
             batch: how many nodes to run on at once, one group after another: a number or "20%"
                 (default: all)
             stop_after_failures: start no more groups after this many nodes have failed; the
-                remaining nodes are `not_run`
+                remaining nodes are `not_run` (default: 1, but no limit in a job that only reads)
         """
     def master_change(
         self, *,
@@ -2558,6 +2581,7 @@ class BuiltInJobs(Generic[R]):
         may: Sequence[Any],
         devices: Sequence[Any] | None = ...,
         paths: Sequence[Any] | None = ...,
+        where: Mapping[str, Any] | None = ...,
         reveal: bool | None = ...,
         ttl_s: int | str | None = ...,
         uses: int | str | None = ...,
@@ -2566,19 +2590,23 @@ class BuiltInJobs(Generic[R]):
     ) -> R:
         """
         Allow a user or group to run certain jobs on certain devices or paths. The holder logs in
-        and sees only these devices or paths. A permit ends when its issuer loses the necessary
-        rights. Returns `{permit, to, may, devices, by, until, uses}`, and `paths`, `reveal` and any
-        `bytes_max` for a permit with paths.
+        and sees only these devices or paths. A permit for a plug-in's job has neither. The members
+        of a group see each other's jobs. A permit outlasts its issuer. Returns `{permit, to, may,
+        devices, by, until, uses}`, and `paths`, `reveal` and any `bytes_max` for a permit with
+        paths.
 
         Args:
             to: a user, or group:g for a group of users
             may: for devices: device_status, device_reboot[/maintenance or /network],
                 device_power[/TO], device_run[/PROGRAM], firmware_update; for paths: config_get,
                 config_set, config_merge, config_delete, config_log, config_diff, config_blame,
-                config_undo, config_schema_set/secrets, template_servers; for the path app:
-                cluster_export, cluster_diff
+                config_undo, config_schema_set/secrets, template_servers, cluster_diff,
+                cluster_apply, or team for all but config_diff; for the path app: cluster_export; or
+                the jobs of plug-ins
             devices: the devices that the permit covers: any selector except `failed:JOB`
             paths: paths below `app`, in place of `devices`
+            where: for a plug-in's job: the value, or the list of values, that each of these
+                parameters must have, such as {service: shop, env: [dev, staging]}
             reveal: let config_get return the secrets at `paths` (default: false)
             ttl_s: seconds for which the permit is valid (default: until it is revoked)
             uses: how many devices the holder may run actions on (default: no limit)
@@ -2591,11 +2619,13 @@ class BuiltInJobs(Generic[R]):
     ) -> R:
         """
         List the permits that are valid. Returns `[{permit, to, may, devices, by, until, uses}]`,
-        where `uses` is the number of uses left. Users outside exaadm see only their own permits.
+        where `uses` is the number of uses left. Users outside exaadm and auditor see only their own
+        permits.
         """
     def permit_revoke(
         self, *,
-        permit: int | str,
+        permit: int | str | None = ...,
+        by: str | None = ...,
     ) -> R:
         """
         Revoke a permit. An action finishes on devices that have already received their first
@@ -2603,6 +2633,7 @@ class BuiltInJobs(Generic[R]):
 
         Args:
             permit: the number of the permit, as listed by permit_list
+            by: revoke all permits that this user has issued, and return them as a list
         """
     def plugin_add(
         self, *,
@@ -2905,7 +2936,7 @@ class BuiltInJobs(Generic[R]):
             batch: how many nodes to run on at once, one group after another: a number or "20%"
                 (default: all)
             stop_after_failures: start no more groups after this many nodes have failed; the
-                remaining nodes are `not_run`
+                remaining nodes are `not_run` (default: 1, but no limit in a job that only reads)
         """
     def service_restart(
         self, *,
@@ -2921,19 +2952,17 @@ class BuiltInJobs(Generic[R]):
         steps, and then waits another `settle_s` seconds. A service that has failed by then counts
         as a failure. Returns the resulting state of the service on each node: `{node: {unit, load,
         active, sub, pid, exit_status, enabled, since, restarts}}`. If any node fails, the job fails
-        and its message names the node. All nodes restart the service at once, unless `batch` limits
-        how many do. With `batch: 1` and `stop_after_failures: 1`, the job stops at the first node
-        that fails.
+        and its message names the node. By default a tenth of the nodes restart the service at once,
+        and the job stops when as many have failed. `batch: 100%` restarts it on all nodes at once.
 
         Args:
             service: the systemd unit, such as sshd, sshd.service or a name with any other suffix
             nodes: which nodes: an id, a name, `label=value`, `group:g`, `all`, or a list of these;
                 all if not given
             timeout_s: the time limit per node in seconds, 1 to 3600 (default: 60)
-            batch: how many nodes to run on at once, one group after another: a number or "20%"
-                (default: all)
-            stop_after_failures: start no more groups after this many nodes have failed; the
-                remaining nodes are `not_run`
+            batch: how many nodes restart it at once: a number or "20%" (default: 10%)
+            stop_after_failures: start no more nodes after this many have failed (default: 10%, at
+                most 5; with `batch` 1)
             settle_s: seconds after which the service must still be up, 0 to 3600 (default: 3)
         """
     def service_start(
@@ -2960,7 +2989,7 @@ class BuiltInJobs(Generic[R]):
             batch: how many nodes to run on at once, one group after another: a number or "20%"
                 (default: all)
             stop_after_failures: start no more groups after this many nodes have failed; the
-                remaining nodes are `not_run`
+                remaining nodes are `not_run` (default: 1, but no limit in a job that only reads)
             settle_s: seconds after which the service must still be up, 0 to 3600 (default: 3)
         """
     def service_state(
@@ -2984,7 +3013,7 @@ class BuiltInJobs(Generic[R]):
             batch: how many nodes to run on at once, one group after another: a number or "20%"
                 (default: all)
             stop_after_failures: start no more groups after this many nodes have failed; the
-                remaining nodes are `not_run`
+                remaining nodes are `not_run` (default: 1, but no limit in a job that only reads)
         """
     def service_stop(
         self, *,
@@ -3008,7 +3037,7 @@ class BuiltInJobs(Generic[R]):
             batch: how many nodes to run on at once, one group after another: a number or "20%"
                 (default: all)
             stop_after_failures: start no more groups after this many nodes have failed; the
-                remaining nodes are `not_run`
+                remaining nodes are `not_run` (default: 1, but no limit in a job that only reads)
         """
     def settings_list(
         self, *,
@@ -3160,7 +3189,8 @@ class BuiltInJobs(Generic[R]):
         Let all servers take the cluster's values after a restore, or try them again. After a
         restore or recovery, `tiebeam render` keeps files that differ, because they may be newer
         than the values. This job ends that hold, also for servers that are off now. Set the newer
-        values first. For nodes, run template_apply.
+        values first. For nodes, run template_apply. A permit with `config_set` allows `retry`, for
+        the servers that read its paths.
 
         Args:
             retry: only let failing servers try the present values again, and end no hold (default:
@@ -3185,9 +3215,10 @@ class BuiltInJobs(Generic[R]):
     ) -> R:
         """
         List the servers that run `tiebeam render --watch`, and their states. Returns `[{template,
-        host, user, state, error, seen}]`. `state` is current, behind, failing or gone. Each row is
-        its user's own claim. The nodes keep the reports in memory, so servers may be missing for 45
-        s after a node is lost or has started.
+        host, user, state, error, seen, held_up_by}]`. `state` is current, behind, failing or gone.
+        `held_up_by` is the host whose failure keeps a server from its turn. Each row is its user's
+        own claim. The nodes keep the reports in memory, so servers may be missing for 45 s after a
+        node is lost or has started.
 
         Args:
             name: only the servers of this template
@@ -3240,8 +3271,9 @@ class BuiltInJobs(Generic[R]):
         Wait for the rollouts of a change, and fail with them. You can wait for each job that you
         may see. If that job changed nothing, the last rollouts of the templates that it names, or
         that read its paths, count. Offline nodes and templates with `auto: false` are not awaited,
-        and get a warning. So do servers that run `tiebeam render`. Returns `{template: {job,
-        result}}`, where `result` is ok, failed or not_run.
+        and get a warning. Servers with `tiebeam render --watch` that read a changed path are
+        awaited, unless they are gone. Returns `{template: {job, result}}`, where `result` is ok,
+        failed or not_run.
 
         Args:
             job_id: the job that made the change
@@ -3387,8 +3419,8 @@ class BuiltInJobs(Generic[R]):
 
         Args:
             username: the name of the user
-            take_over: become the issuer of the user's permits and the owner of the user's
-                schedules, which then run with your rights (default: false)
+            take_over: become the owner of the user's schedules, which then run with your rights
+                (default: false)
         """
     @overload
     def user_info(
@@ -3531,8 +3563,8 @@ class BuiltInJobs(Generic[R]):
             login_enabled: whether the user may log in; false locks the user out
             additional_groups: the complete list of additional groups, or [] for none
             authorized_keys: the complete list of public keys, or [] for none
-            take_over: become the issuer of the user's permits and the owner of the user's
-                schedules, which then run with your rights (default: false)
+            take_over: become the owner of the user's schedules, which then run with your rights
+                (default: false)
         """
     def user_oidc_remove(
         self,
