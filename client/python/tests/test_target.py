@@ -120,8 +120,8 @@ def test_both_clients_have_the_same_operations() -> None:
         assert "Steps" not in str(seen)
         assert "Flow" not in str(seen)
         assert inspect.getdoc(plain)
-        streams = ("history", "job_history", "access_history", "history_export", "events")
-        streams += ("follow_values",)
+        streams = ["history", "job_history", "access_history", "history_export", "events"]
+        streams += ["follow_values"]
         assert inspect.iscoroutinefunction(awaitable) is (name not in streams)
 
 
