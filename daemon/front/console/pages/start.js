@@ -224,7 +224,8 @@ class Form {
     /** @type {{anyOf: {required: string[]}[]}[]} */
     const choices = allOf;
     const alternatives = choices.flatMap(({ anyOf }) => anyOf.flatMap((one) => one.required));
-    const open = [...required, ...alternatives, ...Object.keys(query), ...withheld, "password"];
+    const usual = ["password", "devices", "paths"];
+    const open = [...required, ...alternatives, ...Object.keys(query), ...withheld, ...usual];
     const rest = all.filter(
       (name, index) => index >= OPEN_FIELDS && !open.includes(name) && !properties[name].enum,
     );
