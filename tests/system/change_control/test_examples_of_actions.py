@@ -98,6 +98,8 @@ def test_nodes(make_cluster, tmp_path):
     examples = Examples(cluster, coverage, observe)
     examples.override("command_run", argv=[need("uptime")])
     examples.override(*SERVICE_JOBS, service="tiebeam-test-none")
+    # By default a restart ends at its first failure, and would not reach all its targets.
+    examples.override("service_restart", service="tiebeam-test-none", stop_after_failures=3)
     examples.override("node_add", address=f"{own_address()}:{PORT}")
     with examples.stale("command_run", *SERVICE_JOBS):
         cluster.output("node_suspend", nid=12)
