@@ -27,12 +27,12 @@ def test_each_group_has_one_place():
         r"^group_([\w-]+)\(\)", (CHECKOUT / "tests/runner/group").read_text(), re.M
     )
     assert set(places) == set(defined) - {"build", "prepare"}
+    current = f"share {(CHECKOUT / 'tests/share').read_text().strip()}"
+    assert any(current in its for its in places.values())
     assert places.pop("long-system") == [f"share {number}" for number in range(1, SHARES + 1)]
     # `basics` only repeats parts of `e2e` for the README's command.
     assert places.pop("basics") == ["default"]
     assert not {name: its for name, its in places.items() if len(set(its) - {"default"}) != 1}
-    current = f"share {(CHECKOUT / 'tests/share').read_text().strip()}"
-    assert any(current in its for its in places.values())
 
 
 def test_each_system_test_has_a_group_that_runs():
