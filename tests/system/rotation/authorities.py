@@ -167,9 +167,10 @@ class Rotation:
     def __init__(self, cluster):
         self.cluster = cluster
         self.state = "single"
-        master = cluster.master()
-        wait_for("the master has the CA's key", lambda: "ca.key" in ca_files(master))
-        self.trusted = [Authority.of(master)]
+        # A new voter is ready a moment before it has fetched the key.
+        for node in filter(lambda node: node.running, map(cluster.node, cluster.voters())):
+            wait_for(f"{node.name} has the CA's key", lambda node=node: "ca.key" in ca_files(node))
+        self.trusted = [Authority.of(cluster.master())]
         self.seen = list(self.trusted)
 
     @property
