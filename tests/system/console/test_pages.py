@@ -270,11 +270,12 @@ def test_problems_come_first_and_child_jobs_unfold_below_their_parent(page, clus
 
 
 def test_holds_of_jobs_stay_out_of_the_overview_and_the_history(page, cluster):
-    assert "device_claim" in str(cluster.output("config_log"))
+    signs = ["device_claim", "/held"]
+    assert all(sign in str(cluster.output("config_log")) for sign in signs)
     for path in ("", "history"):
         visit(page, path)
         expect(page.locator("main")).to_contain_text("before the sale")
-        expect(page.locator(".card").last).not_to_contain_text(re.compile("held|device_claim"))
+        expect(page.locator(".card").last).not_to_contain_text(re.compile("|".join(signs)))
     expect(row(page, "command_run").locator(".badge").first).to_have_text("failed")
     expect(row(page, "before the sale")).to_contain_text("alice ran config_set on app/web")
     expect(page.locator("tbody")).not_to_contain_text('{"')
