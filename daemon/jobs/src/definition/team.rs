@@ -6,7 +6,7 @@
 
 use super::document::{Definition, Section};
 use super::ownership::short_hash;
-use crate::shared::config_path_permits::{caller_permits_for_job, paths_of_permit};
+use crate::shared::config_path_permits::{paths_of_permit, permits_where};
 use crate::shared::secret_marks::{
     self, Removal, keeps_marks, mark_against_rule, rules, stored_at, with_marks,
 };
@@ -84,9 +84,7 @@ pub(super) fn covering_permits(
     caller: Caller<'_>,
     params: &Params,
 ) -> PermitsCoveringJob {
-    let covering = caller_permits_for_job(job, state, caller)
-        .filter(|(_, permit)| obstacles(state, permit, job, params).is_empty());
-    PermitsCoveringJob { permits: covering.map(|(id, _)| *id).collect(), ..Default::default() }
+    permits_where(job, state, caller, |permit| obstacles(state, permit, job, params).is_empty())
 }
 
 fn schema_entry(config: &ConfigTree, path: &str) -> Value {

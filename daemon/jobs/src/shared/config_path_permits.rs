@@ -48,6 +48,17 @@ pub(crate) fn caller_permits_for_job<'a>(
     valid.filter(move |(_, permit)| permit.may.iter().any(|may| may == job))
 }
 
+/// The caller's permits that have `job` in `may`, and that `covers` accepts.
+pub(crate) fn permits_where(
+    job: &str,
+    state: &State,
+    caller: Caller<'_>,
+    covers: impl Fn(&Permit) -> bool,
+) -> PermitsCoveringJob {
+    let covering = caller_permits_for_job(job, state, caller).filter(|(_, permit)| covers(permit));
+    PermitsCoveringJob { permits: covering.map(|(id, _)| *id).collect(), ..Default::default() }
+}
+
 /// The caller's permits that cover a call of one of [`JOBS`].
 pub(crate) fn covering_permits(
     job: &str,
@@ -56,15 +67,12 @@ pub(crate) fn covering_permits(
     params: &Params,
 ) -> PermitsCoveringJob {
     let path = params.get("path").and_then(Value::as_str).unwrap_or_default();
-    let covers = |permit: &Permit| {
+    permits_where(job, state, caller, |permit| {
         let has_path =
             paths_of_permit(permit).any(|own| own.covers(&ConfigPath::from_unchecked(path)));
         (has_path || JOBS_WITHOUT_PATH.contains(&job) || job == SERVERS && path.is_empty())
             && (permit.reveal || params.get("reveal") != Some(&Value::Bool(true)))
-    };
-    let covering = caller_permits_for_job(job, state, caller).filter(|(_, permit)| covers(permit));
-    let permits = covering.map(|(id, _)| *id).collect();
-    PermitsCoveringJob { permits, ..PermitsCoveringJob::default() }
+    })
 }
 
 /// The caller's permits of which each one allows `job` on all of these paths.
@@ -74,12 +82,10 @@ pub(crate) fn permits_covering_all(
     caller: Caller<'_>,
     paths: &[ConfigPath],
 ) -> PermitsCoveringJob {
-    let covering = caller_permits_for_job(job, state, caller).filter(|(_, permit)| {
+    permits_where(job, state, caller, |permit| {
         let own = BTreeSet::from_iter(paths_of_permit(permit));
         !paths.is_empty() && paths.iter().all(|path| path.is_within(&own))
-    });
-    let permits = covering.map(|(id, _)| *id).collect();
-    PermitsCoveringJob { permits, ..PermitsCoveringJob::default() }
+    })
 }
 
 /// The caller's permits of which each one covers a whole `config_change` or `config_move`.
@@ -170,8 +176,7 @@ pub(super) fn denial_hint(job: &str, state: &State, caller: Caller<'_>) -> Optio
 
 /// The caller's permits that have `job` in `may`, whatever their paths.
 pub(crate) fn any_permits(job: &str, state: &State, caller: Caller<'_>) -> PermitsCoveringJob {
-    let permits = caller_permits_for_job(job, state, caller).map(|(id, _)| *id).collect();
-    PermitsCoveringJob { permits, ..PermitsCoveringJob::default() }
+    permits_where(job, state, caller, |_| true)
 }
 
 /// Returns the config paths on which the caller's permits allow `job`, without paths that lie below

@@ -1,5 +1,6 @@
 //! Permits for the jobs of plug-ins. `where` limits their parameters.
 
+use super::config_path_permits::permits_where;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::State;
@@ -66,8 +67,5 @@ pub(crate) fn covering_permits(
     caller: Caller<'_>,
     params: &Params,
 ) -> PermitsCoveringJob {
-    let covering = state.valid_user_permits(caller.user, caller.now).filter(|(_, permit)| {
-        permit.may.iter().any(|may| may == job) && unmet_limits(permit, params).is_empty()
-    });
-    PermitsCoveringJob { permits: covering.map(|(id, _)| *id).collect(), ..Default::default() }
+    permits_where(job, state, caller, |permit| unmet_limits(permit, params).is_empty())
 }
