@@ -48,6 +48,7 @@ def test_the_stub_is_fresh(cluster):
     assert fresh.splitlines() == STUB.read_text().splitlines(), "UPDATE_GOLDEN=1 rewrites it"
 
 
+@pytest.mark.long
 def test_mypy_accepts_every_declared_example_and_no_misspelling(cluster, tmp_path):
     # With `--strict`, an `ignore` without its error is an error.
     lines = ["import tiebeam", "jobs = tiebeam.Client().jobs"]

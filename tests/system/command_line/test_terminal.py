@@ -76,6 +76,7 @@ def test_no_list_splits_a_name_at_80_columns(demo):
     assert {line: split for line in lists(demo) if (split := split_names(demo, line))} == {}
 
 
+@pytest.mark.long
 def test_only_a_table_that_does_not_fit_becomes_blocks(demo):
     narrow = seen(demo, "template list", 80)
     assert 2 < len(narrow.splitlines()) <= 10

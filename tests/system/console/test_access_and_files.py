@@ -118,6 +118,7 @@ def test_a_plain_user_manages_own_tokens_and_sees_nothing_else(profile, cluster)
         expect(page.locator("tbody")).to_have_count(0)
 
 
+@pytest.mark.long
 def test_the_overview_leads_to_a_node_that_is_labelled_and_suspended(page, cluster):
     visit(page, "")
     button(card(page, "Nodes"), "n11").click()
@@ -157,6 +158,7 @@ def test_a_file_with_a_hostile_name_is_found_traced_and_deleted(page, cluster):
     assert [one["path"] for one in cluster.output("file_list", path="models")] == ["models/README"]
 
 
+@pytest.mark.long
 def test_a_plugin_is_listed_and_its_jobs_have_a_row_for_each_node(page, cluster):
     scripts = {"quiet": "true", "loud": "echo 7 disks", "broken": "exit 3"}
     jobs = {name: {"kind": "act", "script": script} for name, script in scripts.items()}
@@ -181,6 +183,7 @@ def test_a_plugin_is_listed_and_its_jobs_have_a_row_for_each_node(page, cluster)
     assert cluster.output("plugin_list") == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("prefix", ["nodes/", "schedules/", "templates/", "files?path="])
 def test_an_unknown_name_is_refused(page, prefix):
     for name in (MARKUP, "__proto__"):

@@ -3,6 +3,7 @@
 import contextlib
 import re
 
+import pytest
 from playwright.sync_api import expect
 
 from lab.browser import (
@@ -17,6 +18,7 @@ from lab.browser import (
 from lab.databases import open_site
 
 
+@pytest.mark.long
 def test_the_pages_show_a_failover_and_lead_to_a_switchover(browser, node_modules, tmp_path):
     with (
         open_site(tmp_path) as site,

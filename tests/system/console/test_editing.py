@@ -189,6 +189,7 @@ def test_axe_finds_nothing_in_a_failed_rollout(page, rollouts, node_modules):
     assert not (found := findings(page, "failed-rollout", node_modules)), found
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("state", ["active", "paused"])
 def test_an_unchanged_edit_keeps_a_schedule(page, cluster, state):
     params = {"path": "app/due", "value": [*TEXTS, 2**63 - 1, 1e-7, 1.0, None, {"no": "no"}]}

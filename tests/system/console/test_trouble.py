@@ -166,6 +166,7 @@ def test_axe_finds_nothing_on_any_page(page, demo, node_modules):
         print(f"{name}: no findings")
 
 
+@pytest.mark.long
 def test_retry_failed_plans_the_failed_machine_again(page):
     visit(page, "jobs?outcome=failed")
     row(page, "firmware_update").get_by_role("link").first.click()

@@ -102,6 +102,7 @@ def test_a_preview_is_stale_only_after_a_change_of_its_own_place(page, cluster):
     expect(button(page, "Undo")).to_have_count(0)
 
 
+@pytest.mark.long
 def test_retry_failed_takes_only_the_failed_nodes(page, cluster, tmp_path):
     script = f"mkdir {tmp_path}/first"
     ended = cluster.exec("command_run", argv=["/bin/sh", "-c", script], nodes="all")
@@ -127,6 +128,7 @@ def test_retry_failed_leaves_out_a_device_with_an_unknown_outcome(page, site, cl
     cluster.output("device_remove", devices=names)
 
 
+@pytest.mark.long
 def test_a_form_offers_the_words_of_an_enum(page):
     visit(page, "start/feed_set")
     words = ["default", "webhook", "slack", "teams", "mail", "lines"]
@@ -149,6 +151,7 @@ def test_a_form_reads_a_commit_id_as_the_command_line_does(page, cluster, typed)
     assert [cluster.client.config_get(f"app/by-{way}") for way in ("form", "shell")] == [typed] * 2
 
 
+@pytest.mark.long
 def test_a_form_refuses_duplicate_keys_and_takes_a_map_in_yaml(page, cluster):
     visit(page, "start/config_set?path=app/listener")
     fill(page, value='{"port":80,"port":81}')
@@ -253,6 +256,7 @@ def test_the_page_of_a_job_has_the_stages_and_the_evidence_of_its_record(page, c
         expect(evidence.locator(f"dt:text-is('{name}') + dd")).to_have_text(text)
 
 
+@pytest.mark.long
 def test_two_revisions_stand_side_by_side(page, cluster):
     old = cluster.client.config_set("app/pair", {"colour": "blue", "size": 1})
     cluster.client.config_set("app/beside", 1)
@@ -269,6 +273,7 @@ def test_two_revisions_stand_side_by_side(page, cluster):
     expect(changes.first.locator("del, ins")).to_have_text(['"blue"', '"green"'])
 
 
+@pytest.mark.long
 def test_the_timeline_about_a_path_has_the_answer_and_only_its_changes(page, cluster):
     first = cluster.client.config_set("app/told", 1).job_id
     cluster.client.config_set("app/untold", 1)
@@ -295,6 +300,7 @@ def test_a_bare_date_in_the_timeline_is_local_midnight(browser, follower):
     assert datetime.fromisoformat(since) == datetime(2026, 11, 21, 15, tzinfo=UTC)
 
 
+@pytest.mark.long
 def test_a_job_for_tomorrow_waits(page, cluster):
     visit(page, "start/config_set?path=app/later&value=1")
     page.get_by_text("More", exact=True).click()
@@ -450,6 +456,7 @@ def test_keys_renew_a_session_and_its_end_keeps_what_was_typed(impatient, profil
     expect(field(page, "path")).to_have_value("app/late")
 
 
+@pytest.mark.long
 def test_jobs_are_searched_and_counted(page, cluster):
     values = {
         "app/search/disk": "No SPACE left",

@@ -76,6 +76,7 @@ def test_a_full_store_fails_the_backup_and_a_short_disk_then_makes_a_named_gap(m
     print(f"{len(writers.acknowledged)} commits meanwhile, none lost")
 
 
+@pytest.mark.long
 def test_a_failed_first_backup_is_a_problem_and_latest_is_declined(make_site):
     site = make_site(1)
     site.add_directory_store()

@@ -16,6 +16,7 @@ def site(site_of_each_version):
     return site_of_each_version
 
 
+@pytest.mark.long
 def test_queries_on_both_standbys_do_not_hold_up_a_failover(create, site):
     database = create("queried", params=UNLIMITED_DELAY)
     primary, *standbys = database.wait_complete()

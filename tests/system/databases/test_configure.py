@@ -81,6 +81,7 @@ def test_max_connections_goes_up_and_down_under_writers(database):
     assert not lost
 
 
+@pytest.mark.long
 def test_a_rolling_restart_goes_on_under_a_new_master_and_repeats_no_step(site, database):
     def starts():
         return [database.agent_log(node).count("Start(") for node in site.nodes]
@@ -95,6 +96,7 @@ def test_a_rolling_restart_goes_on_under_a_new_master_and_repeats_no_step(site, 
     assert starts() == [count + 1 for count in before]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("at_once", [True, False])
 def test_a_value_that_prevents_a_start_stops_at_the_first_standby(database, at_once):
     before = pids(database)
@@ -124,6 +126,7 @@ def test_a_single_instance_restarts_in_place_and_comes_back_from_a_bad_value(sit
     assert "`strict` needs 2 active nodes" in database.refusal("db_configure", strict=True)
 
 
+@pytest.mark.long
 def test_with_redundancy_1_a_primary_that_does_not_start_fails_its_switchover_at_once(site):
     database = site.create("lagging", redundancy=1, nodes=site.nodes[:2])
     database.exec("db_configure", params=unstartable()).check()

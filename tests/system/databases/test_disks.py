@@ -82,6 +82,7 @@ def nearly_full(database, node):
     return (READ_ONLY_BELOW - 16 * (len(database.segments(node)) + 1)) << 20
 
 
+@pytest.mark.long
 def test_a_primary_on_a_nearly_full_disk_switches_over_once(site):
     database = site.create()
     old, *_ = database.wait_complete()
@@ -150,6 +151,7 @@ def test_a_full_disk_ends_the_primary(site):
     assert not writers.lost()
 
 
+@pytest.mark.long
 def test_an_unmounted_disk_is_never_filled(site):
     database = site.create()
     node = site.nodes[0]

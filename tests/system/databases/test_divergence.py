@@ -30,6 +30,7 @@ def check_failover_keeps_rows(database, primary, standby):
     assert database.numbers() == ROWS
 
 
+@pytest.mark.long
 def test_a_promoted_standby_is_set_aside_and_copied_anew(create, site):
     database = create("promoted", nodes=site.nodes[:2])
     primary, standby = database.wait_complete()

@@ -88,6 +88,7 @@ def test_monitoring_gives_admin_two_roles_and_takes_them(shop):
     assert held("admin") == [False, False]
 
 
+@pytest.mark.long
 def test_a_restore_with_the_library_loaded(shop, site):
     site.add_directory_store()
     shop.insert(1, 100)

@@ -11,6 +11,7 @@ from lab.cluster import QUICK_ELECTIONS, wait_for
 from lab.databases import Writers, send
 
 
+@pytest.mark.long
 def test_a_killed_daemon_and_a_lost_majority_end_no_session(make_site):
     site = make_site(settings=QUICK_ELECTIONS)
     database = site.create()

@@ -19,6 +19,7 @@ def programs():
         yield directories
 
 
+@pytest.mark.long
 def test_an_upgrade_keeps_every_acknowledged_commit(programs, make_site):
     site = make_site(prepare=lambda site, _: site.use_programs(programs))
     shop = site.create(version=OLD)

@@ -15,6 +15,7 @@ def lists(database):
     return [" ".join(names) for names in found]
 
 
+@pytest.mark.long
 def test_nodes_are_added_suspended_resumed_and_removed_under_writers(site):
     database = site.create(nodes=site.nodes[:2])
     first, _, third = site.nodes

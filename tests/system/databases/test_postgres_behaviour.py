@@ -64,6 +64,7 @@ def test_the_history_file_of_an_unreached_timeline_is_removed_before_a_promotion
     assert rebuilds(database) == before
 
 
+@pytest.mark.long
 def test_instances_start_and_replay_on_with_the_higher_max_connections(database):
     primary, *_ = database.wait_complete()
     before = rebuilds(database)
@@ -144,6 +145,7 @@ def run_until_cancelled(session, statement, seconds):
     return warnings
 
 
+@pytest.mark.long
 def test_strict_waits_and_a_cancelled_commit_is_visible_with_a_warning(waiting):
     with waiting.connect() as session:
         # Without `strict`, the primary would go on alone 5 s after the standby's timeout of 5 s.
@@ -153,12 +155,14 @@ def test_strict_waits_and_a_cancelled_commit_is_visible_with_a_warning(waiting):
     waiting.wait("a problem", lambda info: "commits may wait for a standby" in info["info"])
 
 
+@pytest.mark.long
 def test_only_a_commit_that_wrote_wal_waits_for_a_standby(waiting):
     with waiting.connect() as session:
         assert not run_until_cancelled(session, "select pg_current_xact_id()", 30)
         assert run_until_cancelled(session, "select pg_logical_emit_message(true, 'a', '')", 5)
 
 
+@pytest.mark.long
 def test_a_crash_inside_a_transaction_with_many_subtransactions_ends_in_a_primary(site):
     node = site.nodes[0]
     database = site.create("nested", nodes=[node], redundancy=1)
@@ -198,6 +202,7 @@ def test_a_quiet_database_moves_on_to_a_new_wal_segment_after_each_election(site
         database.wait_complete()
 
 
+@pytest.mark.long
 def test_the_agent_holds_no_wal_sender_unless_the_server_is_full(site):
     database = site.create("full", params="max_connections=5 superuser_reserved_connections=0")
     primary = database.wait_complete()[0]

@@ -106,6 +106,7 @@ def test_a_new_cluster_restores_with_only_the_store(make_site, bucket):
     assert not writers.lost()
 
 
+@pytest.mark.long
 def test_a_full_configuration_stops_no_first_backup(make_site):
     site = make_site(size=1)
     database = site.create(redundancy=1)

@@ -64,6 +64,7 @@ def test_a_value_that_was_set_loaded_and_reset_does_not_stay_in_force(database):
     wait_for_setting(database, primary, "synchronous_commit", "on")
 
 
+@pytest.mark.long
 def test_commits_that_alter_system_released_are_a_problem_until_a_standby_has_them(create, site):
     database = create("released", nodes=site.nodes[:2], strict=True)
     primary, standby = database.wait_complete()
@@ -134,6 +135,7 @@ def test_edited_access_rules_stay_but_let_agent_and_standbys_in(database):
     wait_for_no_problem(database)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("owner", ["DATABASE shop", "ROLE admin", "ROLE admin IN DATABASE shop"])
 def test_an_asynchronous_default_is_a_problem_with_its_remedy(database, owner):
     database.sql(f"alter {owner} set synchronous_commit = local")
@@ -223,6 +225,7 @@ def test_defaults_of_the_superusers_role_do_not_reach_its_sessions(create, site)
     switch_over(database)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("statement", "state"),
     [

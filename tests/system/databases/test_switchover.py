@@ -47,6 +47,7 @@ def test_time_without_writes_in_30_switchovers(make_site):
     print(f"time without writes: median {statistics.median(gaps):.2f} s, longest {max(gaps):.2f} s")
 
 
+@pytest.mark.long
 def test_a_switchover_needs_a_standby_that_streams(make_site):
     site = make_site()
     database = site.create(nodes=site.nodes[:2])
@@ -59,6 +60,7 @@ def test_a_switchover_needs_a_standby_that_streams(make_site):
     assert database.primary() is site.nodes[0]
 
 
+@pytest.mark.long
 def test_node_restart_switches_over_first_or_is_declined(make_site):
     def pretend_systemd(site, _):
         for node in site.nodes:

@@ -133,6 +133,7 @@ def test_a_damaged_backup_warns_and_the_last_good_one_stays_with_its_wal(single)
     database.wait("no damage", lambda info: "checksum" not in info["info"])
 
 
+@pytest.mark.long
 def test_a_switchover_does_not_archive_the_retained_wal_again(create, site, store):
     database = create("requeued", nodes=site.nodes[:2])
     old, new = database.wait_complete()

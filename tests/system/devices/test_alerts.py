@@ -75,6 +75,7 @@ def test_a_hung_machine_is_rebooted_once_although_the_master_dies(cluster, hung,
     assert all(word in story for word in [sender.user, "alert NodeDown since", "token prometheus"])
 
 
+@pytest.mark.long
 def test_a_storm_starts_nothing_and_the_shipped_rule_fires(site, cluster, tmp_path):
     # Its alert is old enough when Alertmanager sends it.
     sender, hung = Sender(cluster, "all"), hung_machine(site, up_s=1)

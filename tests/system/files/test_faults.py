@@ -118,6 +118,7 @@ def test_a_node_that_was_off_and_a_late_joiner_get_every_file(make_cluster):
     print(f"{absent.name} and {joiner.name} have all {len(files)} files")
 
 
+@pytest.mark.long
 def test_a_node_with_the_last_copy_is_not_removed(make_cluster):
     cluster = make_cluster(3, settings=file_settings)
     add_bucket(cluster, "b")
@@ -178,6 +179,7 @@ def test_a_file_that_no_node_has_is_a_problem_until_it_is_uploaded_again(cluster
     wait_for("no problem", lambda: all("files" not in problems(cluster, n) for n in cluster.nodes))
 
 
+@pytest.mark.long
 def test_without_a_majority_reads_go_on_and_writes_are_refused(make_cluster):
     # A download waits a fixed time for a master, which outlasts only the default election timeout.
     cluster = make_cluster(3, settings=lambda node: file_settings(node) | QUICK_ELECTIONS)
@@ -227,6 +229,7 @@ def test_a_full_disk_refuses_the_upload_and_keeps_nothing(make_cluster, tmp_path
         small.stop()
 
 
+@pytest.mark.long
 def test_a_backup_that_lacks_a_file_is_written_and_fails(make_cluster, tiebeamd, tmp_path):
     cluster = make_cluster(settings=file_settings)
     node, lost = cluster.nodes[0], b"lost" * 1000

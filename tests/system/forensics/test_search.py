@@ -228,6 +228,7 @@ def random_question(dice, lines):
     return [first, *dice.sample(content + others, dice.randint(1, 2))]
 
 
+@pytest.mark.long
 def test_a_search_for_a_text_equals_a_plain_filter(cluster, lines):
     assert all(compare(cluster, lines, [("text", word)]) for word in WORDS)
     dice = random.Random(SEED)

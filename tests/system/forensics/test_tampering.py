@@ -104,6 +104,7 @@ def test_an_edited_output_is_named(history):
         assert [one["file"] for one in problems(history.folder, history.known)] == [str(path)]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("name", "member"), [("chain", "this"), ("proof", "digest")])
 def test_each_edited_removed_swapped_or_cut_line_of_a_folder_is_named(history, name, member):
     changes = [edit_after(f'"{member}":"sha256:'.encode()), remove, swap, cut]
@@ -142,6 +143,7 @@ def test_each_edited_checkpoint_of_a_folder_is_named(history):
             assert signed["checkpoint"]["index"] in records_in(found), (before, found)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "change",
     [edit_after(b'"format":'), edit_after(b'"time":"20'), remove, swap, cut],
@@ -211,6 +213,7 @@ def test_each_recomputed_chain_is_found(history, form, treatment, tmp_path):
             assert history.signed_to in records_in(problems(path, history.known))
 
 
+@pytest.mark.long
 @forms
 @pytest.mark.parametrize("treatment", TREATMENTS)
 def test_the_named_checkpoints_enclose_the_change(history, form, treatment, tmp_path):

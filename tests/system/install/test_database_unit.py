@@ -24,6 +24,7 @@ echo $? >/status
 """
 
 
+@pytest.mark.long
 def test_a_restart_of_the_unit_ends_no_session(shared):
     with contextlib.ExitStack() as stack:
         machine = Container(stack, shared)

@@ -45,6 +45,7 @@ def test_the_history_page_and_the_script_of_the_readme(tmp_path):
         assert "\nmaster: 12\n" in demo.run("tiebeam cluster info | cat")[1]
 
 
+@pytest.mark.long
 def test_the_script_of_the_tutorial_uses_a_stored_login(make_cluster, tmp_path):
     cluster = make_cluster()
     page = (CHECKOUT / "daemon/docs/tutorial.md").read_text()
@@ -55,6 +56,7 @@ def test_the_script_of_the_tutorial_uses_a_stored_login(make_cluster, tmp_path):
     assert printed_by(sys.executable, "-c", script, env=environment).strip() == "hello"
 
 
+@pytest.mark.long
 def test_a_node_that_is_started_by_the_printed_command_runs_commands(tmp_path):
     with open_demo(tmp_path) as demo:
         pid, url = re.search(r"node 13: https://(\S+) .*pid (\d+)", demo.banner).group(2, 1)

@@ -157,6 +157,7 @@ def test_a_call_means_the_same_beside_hundreds_of_waits(cluster, routes, tmp_pat
     check_table(cluster, {CROWDED: routes["direct"]}, tmp_path, "kill")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fault", ["far_apart"])
 def test_a_far_follower_reads_values_and_transfers_files(cluster, tmp_path):
     follower, path, content = cluster.nodes[2], new_path(), os.urandom(100_000)

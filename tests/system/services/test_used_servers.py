@@ -85,6 +85,7 @@ def test_a_secret_inherits_nothing_and_output_stays_on_the_node(site, cluster):
         assert "Tr0ub4dor" not in json.dumps(cluster.client.info(job.job_id))
 
 
+@pytest.mark.long
 def test_a_revert_takes_a_new_template_back(site, cluster):
     write_private(site.path(12), "original")
     preview = site.set(dry_run=True).plan["rollout"]["12"]
@@ -101,6 +102,7 @@ def test_a_revert_takes_a_new_template_back(site, cluster):
     assert f"{site.path(13)} stays" in str(reverted.warnings)
 
 
+@pytest.mark.long
 def test_a_revert_takes_back_a_file_and_a_node_that_were_gained(site):
     site.install(nodes=11)
     change = site.install(nodes=[11, 12], endings=["conf", "more.conf"], confirm_within_s=3600)
@@ -182,6 +184,7 @@ def test_undo_restores_a_template_and_its_files(site, cluster):
     assert ended.returncode == 1 and "use the jobs of the group sched" in ended.stderr
 
 
+@pytest.mark.long
 def test_a_node_that_starts_without_its_file_gets_it(site, cluster):
     site.install()
     cluster.node(13).stop()
@@ -210,6 +213,7 @@ def test_templates_with_one_reload_take_turns(site, cluster):
     assert len(site.wait(cluster.client.config_set("app/shop", 1)).check().output) == 2
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_secret", [False, True])
 def test_a_started_service_survives_its_log_lines(site, has_secret):
     if has_secret:

@@ -213,6 +213,7 @@ def random_words(count):
     return list(words)
 
 
+@pytest.mark.long
 def test_a_typed_word_reaches_the_program_as_it_was_typed_or_is_refused(cluster, pipeline, path):
     def run(*words):
         options = {"env": pipeline.environment, "capture_output": True, "timeout": PATIENCE}

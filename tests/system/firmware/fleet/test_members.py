@@ -101,6 +101,7 @@ def test_a_member_whose_daemon_does_not_come_back_stays_out_and_is_named(fleet, 
     assert suspended(cluster) == []
 
 
+@pytest.mark.long
 def test_a_held_member_cannot_become_another_node(fleet, cluster):
     node, other = followers(cluster)
     bmc = fleet.machine(device={"node": node.id})
@@ -113,6 +114,7 @@ def test_a_held_member_cannot_become_another_node(fleet, cluster):
     cluster.output("device_set", devices=bmc.name, node=other.id)
 
 
+@pytest.mark.long
 def test_a_damaged_copy_is_replaced_before_a_bmc_gets_it(fleet, cluster):
     bmc = fleet.machine()
     digest = fleet.client.config_get(f"firmware/images/{fleet.image('PSU', '2.0')}/file/sha256")
@@ -127,6 +129,7 @@ def test_a_damaged_copy_is_replaced_before_a_bmc_gets_it(fleet, cluster):
     wait_for("good copies", lambda: all(c.exists() and c.read_bytes() == content for c in copies))
 
 
+@pytest.mark.long
 def test_a_member_is_not_restarted_once_the_others_are_no_majority(fleet, cluster):
     node, other = followers(cluster)
     bmc = fleet.machine(["BIOS"], device={"node": node.id})
