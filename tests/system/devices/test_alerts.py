@@ -109,6 +109,8 @@ def test_after_a_job_that_sent_nothing_three_nodes_start_one_more(cluster, hung)
     sender, firing = Sender(cluster, hung.name, uses=1), alert(hung.name)
     hung.unplug()
     assert sender.outcome(firing) == "FAILED"
+    # This makes a change, so each node then knows of the failure.
+    assert len(sender.jobs()) == 1
     hung.plug()
     with ThreadPoolExecutor(3) as pool:
         rows = list(pool.map(lambda node: sender.notify(firing, node=node), cluster.nodes))
