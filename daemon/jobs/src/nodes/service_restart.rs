@@ -1,8 +1,18 @@
 //! `service_restart`: restarts a service on nodes.
 
 use crate::Job;
-use crate::nodes::systemctl;
+use crate::framework::params::params;
+use crate::nodes::systemctl::{self, StartArgs};
+use crate::shared::batch_limits;
 use tiebeam_core::job::declaration::{Declaration, batches_max};
+
+// A restart has other defaults than a start.
+params! { struct Limits<'a> {
+    /// how many nodes restart it at once: a number or "20%" (default: 10%)
+    batch: Option<&'a str> = batch_limits::BATCH;
+    /// start no more nodes after this many have failed (default: 10%, at most 5; with `batch` 1)
+    stop_after_failures: Option<i64> = batch_limits::STOP_AFTER_FAILURES;
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -16,7 +26,14 @@ pub(crate) static JOB: Job = Job {
             node fails, the job fails and its message names the node. By default a tenth of \
             the nodes restart the service at once, and the job stops when as many have failed. \
             `batch: 100%` restarts it on all nodes at once.",
-        params: systemctl::RestartArgs::PARAMS,
+        params: &[
+            StartArgs::service,
+            StartArgs::nodes,
+            StartArgs::timeout_s,
+            Limits::batch,
+            Limits::stop_after_failures,
+            StartArgs::settle_s,
+        ],
         examples: &[
             r#"{"service": "chronyd", "nodes": [11, 12]}"#,
             r#"{"service": "chronyd", "batch": "100%"}"#,

@@ -72,18 +72,6 @@ params! { struct StartArgs<'a> {
     settle_s: u64 = SETTLE, default SETTLE_S;
 }}
 
-// Parameters of a restart, which has other defaults.
-params! { struct RestartArgs<'a> {
-    service: &'a str = SERVICE;
-    nodes: Option<&'a Value> = NODES;
-    timeout_s: Option<i64> = TIMEOUT;
-    /// how many nodes restart it at once: a number or "20%" (default: 10%)
-    batch: Option<&'a str> = batch_limits::BATCH;
-    /// start no more nodes after this many have failed (default: 10%, at most 5; with `batch` 1)
-    stop_after_failures: Option<i64> = batch_limits::STOP_AFTER_FAILURES;
-    settle_s: Option<i64> = SETTLE;
-}}
-
 /// Default number of seconds that a service must stay up for its start to count as successful. A
 /// daemon with a bad configuration often starts normally, and exits only a second or two later.
 const SETTLE_S: u64 = 3;
