@@ -43,9 +43,8 @@ impl<'a> Merged<'a> {
 
     /// `None` if all paths are absent.
     pub fn of(reading: &'a Reading, paths: &[String]) -> Option<Self> {
-        let layers = paths.iter().enumerate().filter_map(|(layer, path)| {
-            Some(([reading.masked.get(path)?.as_ref()?, reading.plain.get(path)?.as_ref()?], layer))
-        });
+        let layers =
+            paths.iter().enumerate().filter_map(|(at, path)| Some((reading.both(path)?, at)));
         layers.fold(None, |below, (values, layer)| Some(Merged::overlay(below, values, layer)))
     }
 

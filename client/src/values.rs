@@ -86,6 +86,11 @@ pub(crate) struct Reading {
 }
 
 impl Reading {
+    /// The value at a path, with its hashes and as it is shown.
+    pub fn both(&self, path: &str) -> Option<[&Value; 2]> {
+        Some([self.masked.get(path)?.as_ref()?, self.plain.get(path)?.as_ref()?])
+    }
+
     pub fn missing_path(&self) -> Option<&str> {
         self.masked.iter().find(|(_, value)| value.is_none()).map(|(path, _)| path.as_str())
     }

@@ -50,9 +50,7 @@ fn compare_paths(
     reveals: bool,
 ) -> Result<(), CliError> {
     let reading = layers::read(session, &paths, reveals)?;
-    let side =
-        |path| Some([reading.masked.get(path)?.as_ref()?, reading.plain.get(path)?.as_ref()?]);
-    let mut all = layers::differences(paths.each_ref().map(side));
+    let mut all = layers::differences(paths.each_ref().map(|path| reading.both(path)));
     // Hashes are salted, so those of equal secrets differ too.
     let secrets =
         all.extract_if(.., |(_, both)| both.iter().all(|it| it.is_some_and(is_hidden_secret)));
