@@ -9,12 +9,11 @@ use crate::replicated_state::State;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tiebeam_proto::Outcome;
+use tiebeam_proto::keys::FREEZE_OUTPUT;
 use tiebeam_proto::path::overlap;
 use tiebeam_proto::time::Time;
 
 pub const SECTION: &str = "freezes";
-/// The member of a declined job's output that names the freeze.
-pub const OUTPUT_KEY: &str = tiebeam_proto::keys::FREEZE_OUTPUT;
 /// The jobs that no freeze declines.
 pub const WAYS_BACK: [&str; 3] = ["config_undo", "config_rollback", "config_revert"];
 
@@ -80,6 +79,6 @@ impl State {
     pub(crate) fn is_declined_by_freeze(&self, outcome: Outcome, output: Option<&Value>) -> bool {
         self.feature_level >= FREEZES
             && outcome == Outcome::Declined
-            && output.is_some_and(|output| output[OUTPUT_KEY].is_string())
+            && output.is_some_and(|output| output[FREEZE_OUTPUT].is_string())
     }
 }

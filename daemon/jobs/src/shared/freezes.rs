@@ -9,8 +9,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tiebeam_core::State;
 use tiebeam_core::config::tree::TreeNode;
-use tiebeam_core::freezes::{Freeze, OUTPUT_KEY, SECTION, WAYS_BACK};
+use tiebeam_core::freezes::{Freeze, SECTION, WAYS_BACK};
 use tiebeam_core::job::declaration::Declaration;
+use tiebeam_proto::keys::FREEZE_OUTPUT;
 use tiebeam_proto::path::{covers, overlap, unescape};
 use tiebeam_proto::record::Change;
 use tiebeam_proto::time::Time;
@@ -133,7 +134,7 @@ fn decide(
         } else if dry_run {
             format!("{}; until then, this job is declined", hit.message())
         } else {
-            let output = json!({OUTPUT_KEY: name, "until": freeze.until});
+            let output = json!({FREEZE_OUTPUT: name, "until": freeze.until});
             return Err(JobError::Partly {
                 outcome: Outcome::Declined,
                 text: hit.message(),
