@@ -109,6 +109,11 @@ impl Permit {
             && self.expires_us.is_none_or(|end| now.is_before_expiry(end, self.until))
     }
 
+    /// Whether `may` has exactly this entry.
+    pub fn allows(&self, job: &str) -> bool {
+        self.may.iter().any(|may| may == job)
+    }
+
     /// Whether this is a permit for paths that gets the warning of an API token.
     pub fn expires_soon(&self, now: Time) -> bool {
         let until = self.until.filter(|_| !self.paths.is_empty());
@@ -132,6 +137,11 @@ impl State {
         self.feature_level < crate::feature_level::TEAMS || permit.to == permit.by
     }
 
+    /// Whether the permit does not work for now, because its issuer is suspended.
+    pub fn is_permit_suspended(&self, permit: &Permit) -> bool {
+        self.depends_on_issuer(permit) && self.is_issuer_suspended(&permit.by)
+    }
+
     /// Whether the permit outlasts what has become of its issuer.
     pub fn keeps_permit(&self, permit: &Permit) -> bool {
         !self.depends_on_issuer(permit) || self.keeps_permits_of(&permit.by)
@@ -151,9 +161,7 @@ impl State {
         numbers.sort_unstable();
         numbers.dedup();
         let held = numbers.into_iter().map(|id| (id, &issued[id]));
-        held.filter(move |(_, one)| {
-            one.is_valid(now) && !(self.depends_on_issuer(one) && self.is_issuer_suspended(&one.by))
-        })
+        held.filter(move |(_, one)| one.is_valid(now) && !self.is_permit_suspended(one))
     }
 
     /// The permit that allows a call. Unlimited permits are preferred, to save the uses of limited

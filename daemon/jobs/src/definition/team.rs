@@ -26,8 +26,7 @@ const NAMES_MAX: usize = 100;
 
 /// Whether this is a permit to compare whole clusters, and not that of a team.
 pub(super) fn shows_all(permit: &Permit) -> bool {
-    permit.paths.iter().any(|path| path == "app")
-        && permit.may.iter().all(|may| may != "cluster_apply")
+    permit.paths.iter().any(|path| path == "app") && !permit.allows("cluster_apply")
 }
 
 fn is_teams_name(config: &ConfigTree, name: &str, paths: &BTreeSet<ConfigPath>) -> bool {

@@ -145,7 +145,7 @@ fn parse_path_permit(state: &State, params: &Params, permit: Permit) -> Result<P
         return Err(RpcError::invalid("may", format!("give some of {}", jobs.join(", "))));
     }
     let reveal = args.reveal;
-    if reveal && !permit.may.iter().any(|may| may == "config_get") {
+    if reveal && !permit.allows("config_get") {
         return Err(RpcError::invalid("reveal", "it needs config_get in `may`"));
     }
     let parse = |text: &String| {
@@ -156,14 +156,13 @@ fn parse_path_permit(state: &State, params: &Params, permit: Permit) -> Result<P
     let paths = given.iter().map(parse).collect::<Option<Vec<_>>>().filter(|all| !all.is_empty());
     let paths = paths.ok_or_else(|| RpcError::invalid("paths", "give paths such as app/web"))?;
     paths.iter().try_for_each(|path| wildcards::refuse(&state.config, "paths", path))?;
-    let allows = |job: &str| permit.may.iter().any(|may| may == job);
     let has_all = paths.iter().any(|path| path == "app");
-    if allows("cluster_export") && !has_all {
+    if permit.allows("cluster_export") && !has_all {
         let why = "cluster_export shows the whole definition, so give `paths: [app]`";
         return Err(RpcError::invalid("paths", why));
     }
     // An older master would show such a holder the whole definition.
-    if allows("cluster_apply") || allows("cluster_diff") && !has_all {
+    if permit.allows("cluster_apply") || permit.allows("cluster_diff") && !has_all {
         require_teams(state, "may")?;
     }
     Ok(Permit { devices: Vec::new(), paths, reveal, ..permit })

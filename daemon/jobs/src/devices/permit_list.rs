@@ -57,11 +57,7 @@ async fn permit_list(run: Run) -> Result<Value, JobError> {
     if !state.can_see_all_jobs(user) {
         return Ok(state.valid_user_permits(user, now).map(permit_to_json).collect());
     }
-    let suspended = state
-        .permits
-        .issued
-        .iter()
-        .filter(|(_, it)| state.depends_on_issuer(it) && state.is_issuer_suspended(&it.by));
+    let suspended = state.permits.issued.iter().filter(|(_, it)| state.is_permit_suspended(it));
     let ids = Vec::from_iter(suspended.map(|(id, _)| id));
     if !ids.is_empty() {
         let ids = crate::framework::error::list_some(&ids, 20);

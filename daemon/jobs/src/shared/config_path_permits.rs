@@ -45,7 +45,7 @@ pub(crate) fn caller_permits_for_job<'a>(
     caller: Caller<'a>,
 ) -> impl Iterator<Item = (&'a u64, &'a Permit)> {
     let valid = state.valid_user_permits(caller.user, caller.now);
-    valid.filter(move |(_, permit)| permit.may.iter().any(|may| may == job))
+    valid.filter(move |(_, permit)| permit.allows(job))
 }
 
 /// The caller's permits that have `job` in `may`, and that `covers` accepts.
@@ -98,9 +98,8 @@ pub(crate) fn change_permits(
     let rights = change_paths::rights(job, params);
     let covers = |permit: &Permit| {
         let own = BTreeSet::from_iter(paths_of_permit(permit));
-        let allows = |job: &str| permit.may.iter().any(|may| may == job);
-        (allows("config_set") || allows("config_delete"))
-            && rights.iter().all(|(job, path)| allows(job) && path.is_within(&own))
+        (permit.allows("config_set") || permit.allows("config_delete"))
+            && rights.iter().all(|(job, path)| permit.allows(job) && path.is_within(&own))
     };
     let valid = state.valid_user_permits(caller.user, caller.now);
     let permits = valid.filter(|(_, permit)| covers(permit)).map(|(id, _)| *id).collect();
