@@ -1,10 +1,11 @@
-"""What a long queue costs other jobs, and what a plain change and a sleeping plug-in cost.
+"""What a long queue costs other jobs, and what plain jobs and a sleeping plug-in cost.
 
 TIEBEAM_QUEUE_LENGTHS lists the numbers of waiting jobs, "1000 10000" by default.
 TIEBEAM_CANCEL_LENGTHS does that for the cancel of a whole queue, "500 4000" by default.
 """
 
 import contextlib
+import getpass
 import json
 import os
 import time
@@ -86,26 +87,51 @@ def test_the_cancel_of_a_whole_queue(cluster, gate):
         print(f"\n{length} waiting jobs: {used:.2f} ms of the master's CPU for each cancel")
 
 
-def test_a_plain_change_beside_the_last_release(tmp_path_factory):
+def family_cpu_ms(node):
+    """Adds the children that the daemon has waited for, which the kernel counts in ticks."""
+    fields = Path(f"/proc/{node.process.pid}/stat").read_text().rpartition(")")[2].split()
+    return cpu_ms(node) + 1000 * (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
+
+
+def single_changes(cluster, numbers):
+    for number in numbers:
+        assert cluster.client.config_set("app/single", number).revision
+
+
+def commands(cluster, numbers):
+    for _ in numbers:
+        cluster.output("command_run", COMMAND, user=getpass.getuser())
+
+
+@pytest.mark.parametrize(
+    ("load", "count"), [(make_changes, 400), (single_changes, 100), (commands, 20)]
+)
+def test_a_plain_job_beside_the_last_release(tmp_path_factory, load, count):
     older = os.environ.get("TIEBEAM_OLDER") or lacking("TIEBEAM_OLDER")
-    changes, costs = 400, {}
+    settings = {"exec.enabled": True, "exec.allow": "/bin/true", "exec.users": getpass.getuser()}
+    cpu, elapsed = {}, {}
     with contextlib.ExitStack() as stack:
         for daemon in (older, program("tiebeamd")):
-            cluster = Cluster(tmp_path_factory.mktemp("c"))
+            cluster = Cluster(tmp_path_factory.mktemp("c"), settings=settings)
             cluster.nodes[0].program = daemon
-            costs[stack.enter_context(cluster)] = []
-        for turn in range(12):
-            before = {cluster: cpu_ms(cluster.nodes[0]) for cluster in costs}
-            for cluster in list(costs)[:: 1 if turn % 2 else -1]:
-                make_changes(cluster, range(turn * changes, (turn + 1) * changes))
+            stack.enter_context(cluster)
+            cpu[cluster], elapsed[cluster] = [], []
+        for turn in range(10):
+            before = {cluster: family_cpu_ms(cluster.nodes[0]) for cluster in cpu}
+            for cluster in list(cpu)[:: 1 if turn % 2 else -1]:
+                begun = time.perf_counter()
+                load(cluster, range(turn * count, (turn + 1) * count))
+                elapsed[cluster].append(1000 * (time.perf_counter() - begun) / count)
             # A node archives and indexes after it has answered.
             time.sleep(0.5)
-            for cluster, turns in costs.items():
-                turns.append((cpu_ms(cluster.nodes[0]) - before[cluster]) / changes)
-    old, new = (turns[1:] for turns in costs.values())
-    ratios = sorted(one / other for one, other in zip(new, old, strict=True))
-    print(f"\nCPU for a change: {median(new):.3f} ms, {median(old):.3f} in the last release")
-    print(f"  ratio {median(ratios):.3f}, from {ratios[0]:.2f} to {ratios[-1]:.2f}")
+            for cluster, turns in cpu.items():
+                turns.append((family_cpu_ms(cluster.nodes[0]) - before[cluster]) / count)
+    print(f"\n{load.__name__}, for each job:")
+    for what, costs in {"CPU": cpu, "elapsed": elapsed}.items():
+        old, new = (turns[1:] for turns in costs.values())
+        ratios = sorted(one / other for one, other in zip(new, old, strict=True))
+        print(f"  {what}: {median(new):.3f} ms, {median(old):.3f} in the last release")
+        print(f"    ratio {median(ratios):.3f}, from {ratios[0]:.2f} to {ratios[-1]:.2f}")
 
 
 def test_a_sleeping_plugin(cluster, gate):
