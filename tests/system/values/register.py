@@ -13,6 +13,8 @@ import math
 import time
 from dataclasses import dataclass, replace
 
+from tiebeam import JobResult
+
 from lab.watchers import Watcher
 
 
@@ -61,30 +63,44 @@ class Register:
     def __init__(self, service):
         self.service = service
         self.calls = []
+        self.answers = []
         self._values = itertools.count()
 
-    def _result(self, node, method, *params):
+    def _results(self, node, method, params_of_each):
+        """Sends one batch. Returns the results that came, by the position of their call."""
+        call = {"jsonrpc": "2.0", "method": method}
+        calls = [call | {"id": at, "params": params} for at, params in enumerate(params_of_each)]
         line = Watcher(self.service, node)
         with contextlib.closing(line.http), contextlib.suppress(OSError, http.client.HTTPException):
-            answer = line.send(method, *params).http.getresponse()
+            line.http.request(
+                "POST", "/", json.dumps(calls if calls[1:] else calls[0]), line.headers
+            )
+            answer = line.http.getresponse()
             if answer.status == 200:
-                return json.load(answer).get("result")
-        return None
+                body = json.load(answer)
+                replies = body if isinstance(body, list) else [body]
+                return {reply["id"]: reply["result"] for reply in replies if "result" in reply}
+        return {}
 
-    def write(self, node):
-        """Returns whether the node has acknowledged it."""
-        call = Call("write", next(self._values), time.monotonic(), node=node.name)
-        self.calls.append(call)
-        params = {"path": self.service.path, "value": call.value}
-        result = self._result(node, "job_exec", "config_set", {"params": params})
-        if result and result["result_name"] == "OK":
-            call.ended, call.revision = time.monotonic(), result["result_revision"]
-        return call.revision is not None
+    def write(self, node, count=1):
+        """Makes `count` writes at once. Returns whether the node has acknowledged any."""
+        began, path = time.monotonic(), self.service.path
+        calls = [Call("write", next(self._values), began, node=node.name) for _ in range(count)]
+        self.calls += calls
+        jobs = [("config_set", {"params": {"path": path, "value": call.value}}) for call in calls]
+        for at, result in self._results(node, "job_exec", jobs).items():
+            if (answer := JobResult.from_wire(result)).ok:
+                assert answer.revision, f"{calls[at]} has changed nothing"
+                calls[at].ended, calls[at].revision = time.monotonic(), answer.revision
+                self.answers.append(answer)
+        return any(call.revision for call in calls)
 
     def read(self, node, **query):
         """Returns the answer, if the node has given one."""
         began = time.monotonic()
-        if answer := self._result(node, "values", {"paths": [self.service.path]} | query):
+        if answer := self._results(node, "values", [[{"paths": [self.service.path]} | query]]).get(
+            0
+        ):
             entry, ended = answer["paths"][self.service.path], time.monotonic()
             value, revision = entry.get("value"), entry["revision"]
             self.calls.append(Call("read", value, began, ended, revision, node.name))

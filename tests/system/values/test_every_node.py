@@ -18,6 +18,7 @@ from network.clients import beside
 from network.distance import open_far_cluster
 from network.nodes import open_cluster, repair
 from values.layers import Layers, production, take
+from values.path_log import check_log
 from values.register import Call, Register, violations
 from values.repeating import repeating
 from values.vault import new_password
@@ -144,9 +145,12 @@ def fault_of(name, cluster):
         "master": [master],
         "master and learner": [master, learner],
         "frozen master": [master],
+        "killed master": [master],
     }[name]
     if name == "frozen master":
         master.pause()
+    elif name == "killed master":
+        master.kill9()
     else:
         for one, other in itertools.permutations(cluster.nodes, 2):
             if (one in parted) != (other in parted):
@@ -156,6 +160,8 @@ def fault_of(name, cluster):
     finally:
         master.resume()
         cluster.network.heal()
+        if name == "killed master":
+            master.start()
 
 
 @pytest.mark.parametrize(
@@ -236,7 +242,7 @@ def live_through(fault, cluster, register):
         wait_for(f"a read on {node.name}", functools.partial(register.read, node))
 
 
-FAULTS = ["follower and learner", "master", "frozen master", "master and learner"]
+FAULTS = ["follower and learner", "master", "frozen master", "master and learner", "killed master"]
 # A node asks for the read index again after two heartbeats.
 READ_RETRY_S = 0.4
 
@@ -246,19 +252,22 @@ def check_reads(cluster, service, faults):
     register = Register(service)
     wait_for("a first value", lambda: register.write(cluster.master()))
 
-    def write_and_read(node):
-        if register.write(node):
+    def write_and_read(node, count=1):
+        if register.write(node, count):
             # A node learns of a commit after the client does.
             register.read(next(turns))
 
     turns = itertools.cycle(cluster.nodes)
-    steps = itertools.product([register.read, write_and_read] * 2, cluster.nodes)
+    writers = [write_and_read, functools.partial(write_and_read, count=6)]
+    steps = itertools.product([register.read] * 2 + writers, cluster.nodes)
     with repeating([functools.partial(*step) for step in steps], pause=0.1):
         for fault in faults:
             live_through(fault, cluster, register)
     counts = collections.Counter(f"{it.kind}s on {it.node}" for it in register.calls if it.revision)
     print(f"{len(faults)} faults: {dict(sorted(counts.items()))}")
     assert not violations(register.calls)
+    values = check_log(cluster, service.path, register.answers)
+    assert all(values[call.revision] == call.value for call in register.calls if call.revision)
     return register.calls
 
 
