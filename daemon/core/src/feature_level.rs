@@ -133,6 +133,10 @@ pub const SERVER_TURNS: u32 = 24;
 pub const TEAMS: u32 = 24;
 /// From this feature level on, `config_set` takes `as_text`, and `config_delete` takes `match`.
 pub const CONSUL_KEYS: u32 = 24;
+/// From this feature level on, apply computes the diff of an overwrite.
+pub const OVERWRITES: u32 = 24;
+/// From this feature level on, every master takes a whole configuration in one call.
+pub const LARGE_CALLS: u32 = 24;
 
 /// The level of the previous release. Below it a master runs only what an upgrade or a running
 /// service needs, so no other job compares the cluster's level with one up to here.

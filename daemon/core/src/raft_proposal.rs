@@ -307,6 +307,9 @@ pub struct JobFunctionResult {
     /// from finding the result by hashing guesses, so only a salted result can be withheld.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub salt: Option<String>,
+    /// Whether apply computes the output: see [`crate::job::overwrite`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_overwrite: bool,
 }
 
 impl JobFunctionResult {
@@ -329,6 +332,7 @@ impl JobFunctionResult {
             member: None,
             open: Vec::new(),
             salt: None,
+            is_overwrite: false,
         }
     }
 }

@@ -292,6 +292,20 @@ impl<F: FaultInjector> AdmittedJobCall<F> {
         SingleEntryJobProposal { submission, plan, times }
     }
 
+    /// The lock with which this call can try to be an overwrite. It lies below the call's path, so
+    /// it conflicts with the same locks as that path, but not with those of other overwrites.
+    ///
+    /// A permit's size limit, a plan and a confirmation all depend on the old value.
+    pub fn overwrite_lock(&self, state: &State) -> Option<Arc<[PathLock]>> {
+        let [lock] = &*self.locks else { return None };
+        let is_plain = state.feature_level >= feature_level::OVERWRITES
+            && self.controls == ChangeControl::default()
+            && self.kwargs.base_revision.is_none()
+            && self.needs.scope.as_ref().is_none_or(|scope| scope.permits.is_empty());
+        (is_plain && (self.declaration.may_overwrite)(state, &self.params))
+            .then(|| [PathLock::write(format!("{}/{}", lock.path, self.nonce))].into())
+    }
+
     /// Whether the job can run in a single log entry, once it has its locks from the
     /// [`crate::lock_queue`].
     pub fn fits_single_entry(&self, state: &State) -> bool {

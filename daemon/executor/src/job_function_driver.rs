@@ -457,6 +457,7 @@ mod tests {
                 output,
                 open: open.clone(),
                 salt: None,
+                is_overwrite: false,
                 ..JobFunctionResult::unsuccessful(7, outcome, "")
             };
             let short = replace_oversized_job_result(plan);

@@ -2,6 +2,7 @@
 //! one [`LockQueue`]. A guard releases a call's locks however the call ends.
 
 use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_executor::job_call_admission::AdmittedJobCall;
@@ -36,17 +37,21 @@ pub struct InflightLockGuard<'a> {
 
 impl InflightJobLockTable {
     /// Waits for the call's turn. Returns `None` if the call must wait in State's queue instead.
-    pub async fn acquire<'a>(&'a self, call: &'a AdmittedJobCall) -> Option<InflightLockGuard<'a>> {
-        let guard = |ticket| InflightLockGuard { table: self, locks: &call.locks, ticket };
+    pub async fn acquire<'a>(
+        &'a self,
+        call: &AdmittedJobCall,
+        locks: &'a Arc<[PathLock]>,
+    ) -> Option<InflightLockGuard<'a>> {
+        let guard = |ticket| InflightLockGuard { table: self, locks, ticket };
         let (_room, waiter, turn) = {
             let mut queue = self.queue.lock();
-            if queue.try_acquire(&call.locks) {
+            if queue.try_acquire(locks) {
                 return Some(guard(None));
             }
             let bytes = weight_of_members(&call.params).max(CALL_BYTES_MIN);
             let room = self.room.try_acquire_many(u32::try_from(bytes).ok()?).ok()?;
             let (wake, turn) = oneshot::channel();
-            (room, guard(Some(queue.enqueue(call.locks.clone(), wake))), turn)
+            (room, guard(Some(queue.enqueue(locks.clone(), wake))), turn)
         };
         let limits = [call.kwargs.deadline_s, call.kwargs.start_within_s];
         let wait_s = limits.into_iter().flatten().fold(WAIT_MAX_S, u64::min);

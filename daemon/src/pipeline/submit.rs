@@ -10,6 +10,7 @@ use super::{
 };
 use crate::background::membership::cluster_key_rotation;
 use crate::engine::Engine;
+use crate::engine::proposed_job_locks::InflightLockGuard;
 use crate::features::DueJob;
 use crate::pipeline::environment::JobExecutionIdentity;
 use serde_json::Value;
@@ -17,7 +18,8 @@ use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::job::call_validation::CallOptions;
 use tiebeam_core::job::declaration::{Caller, ExecutionMode};
-use tiebeam_core::raft_proposal::{Body, JobSubmission};
+use tiebeam_core::job::path_lock::PathLock;
+use tiebeam_core::raft_proposal::{Body, JobFunctionResult, JobSubmission};
 pub use tiebeam_executor::job_call_admission::AcceptedJob;
 use tiebeam_executor::job_call_admission::{
     self, AdmittedJobCall, JobConflictRetryDecision, JobReplanCounter, JobSubmitOutcome,
@@ -25,6 +27,7 @@ use tiebeam_executor::job_call_admission::{
 use tiebeam_jobs::Job;
 use tiebeam_jobs::shared::future_job_names;
 use tiebeam_proto::nearest::nearest;
+use tiebeam_proto::time::Time;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError, canonical, report};
 use tiebeamd_front::bucket_request_types::FILES_PROTOCOL;
 use tiebeamd_front::service_trait::{LoginSourceAddress, RpcCallContext};
@@ -154,16 +157,46 @@ async fn run_or_queue_job(
     job: &'static Job,
     call: &AdmittedJobCall,
 ) -> Result<AcceptedJob, RpcError> {
-    let turn = match call.fits_single_entry(&engine.applied.state()) {
-        true => engine.inflight_locks.acquire(call).await,
-        false => None,
-    };
-    let state = engine.applied.state();
-    if turn.is_some() && call.fits_single_entry(&state) {
-        run_single_entry_job(engine, job, call, state).await
-    } else {
-        Box::pin(queue_job(engine, call, &state)).await
+    if let Some(lock) = call.overwrite_lock(&engine.applied.state()) {
+        let Some((_turn, state)) = wait_for_turn(engine, call, &lock).await else {
+            return Box::pin(queue_job(engine, call, &engine.applied.state())).await;
+        };
+        if let Some(started) = try_overwrite(engine, job, call, &state).await? {
+            return Ok(started);
+        }
     }
+    match wait_for_turn(engine, call, &call.locks).await {
+        Some((_turn, state)) => run_single_entry_job(engine, job, call, state).await,
+        None => Box::pin(queue_job(engine, call, &engine.applied.state())).await,
+    }
+}
+
+/// Returns the locks in memory and the newest State, or `None` if the job must be queued.
+async fn wait_for_turn<'a>(
+    engine: &'a Engine,
+    call: &AdmittedJobCall,
+    locks: &'a Arc<[PathLock]>,
+) -> Option<(InflightLockGuard<'a>, Arc<State>)> {
+    if !call.fits_single_entry(&engine.applied.state()) {
+        return None;
+    }
+    let turn = engine.inflight_locks.acquire(call, locks).await?;
+    let state = engine.applied.state();
+    call.fits_single_entry(&state).then_some((turn, state))
+}
+
+/// Proposes the call beside other overwrites of its path. Returns `None` if nothing has happened,
+/// and the call needs the path for itself.
+async fn try_overwrite(
+    engine: &Arc<Engine>,
+    job: &'static Job,
+    call: &AdmittedJobCall,
+    state: &Arc<State>,
+) -> Result<Option<AcceptedJob>, RpcError> {
+    let scheduled = engine.proposer.wall_now();
+    let plan = plan_call(engine, job, call, state).await;
+    let Some(plan) = plan.into_overwrite(&state.config) else { return Ok(None) };
+    propose_plan(engine, call, state, plan, scheduled).await
 }
 
 /// Submits the job to the queue in State, where the job waits for its locks.
@@ -204,37 +237,9 @@ async fn run_single_entry_job(
         let scheduled = engine.proposer.wall_now();
         let plan = match attempts.replans_exhausted_result(state.revision) {
             Some(ended) => ended,
-            None => {
-                let (nonce, is_run) = (call.nonce.clone(), call.controls.scheduled.is_some());
-                let mut facts = JobExecutionIdentity::new(nonce, &call.request, is_run);
-                facts.reason.clone_from(&call.kwargs.reason);
-                let view = state.clone();
-                let dry_run = call.kwargs.dry_run;
-                job_function_runner::run_job_function(
-                    engine,
-                    job,
-                    &call.user,
-                    &call.params,
-                    view,
-                    facts,
-                    dry_run,
-                )
-                .await
-            }
+            None => plan_call(engine, job, call, &state).await,
         };
-        let submission = build_submission(engine, call, &state, None)?;
-        let mut entry =
-            call.build_single_entry_job(submission, plan, (scheduled, engine.proposer.wall_now()));
-        let output = large_output::take(call, &mut entry);
-        if let Some(mut started) =
-            propose_job_submission(engine, call, Body::RunOnce(Box::new(entry))).await?
-        {
-            if let Some(record) =
-                started.record.as_mut().filter(|it| it.outcome == Some(Outcome::Ok))
-                && output.is_some()
-            {
-                Arc::make_mut(record).result.result_output = output;
-            }
+        if let Some(started) = propose_plan(engine, call, &state, plan, scheduled).await? {
             return Ok(started);
         }
         state = engine.applied.state();
@@ -245,6 +250,41 @@ async fn run_single_entry_job(
             JobConflictRetryDecision::Replan => engine.metrics.replans.inc(),
         };
     }
+}
+
+async fn plan_call(
+    engine: &Arc<Engine>,
+    job: &'static Job,
+    call: &AdmittedJobCall,
+    state: &Arc<State>,
+) -> JobFunctionResult {
+    let AdmittedJobCall { user, params, kwargs, .. } = call;
+    let is_run = call.controls.scheduled.is_some();
+    let mut facts = JobExecutionIdentity::new(call.nonce.clone(), &call.request, is_run);
+    facts.reason.clone_from(&kwargs.reason);
+    let view = state.clone();
+    job_function_runner::run_job_function(engine, job, user, params, view, facts, kwargs.dry_run)
+        .await
+}
+
+/// Proposes a job with its result. Returns `None` if the plan is stale.
+async fn propose_plan(
+    engine: &Engine,
+    call: &AdmittedJobCall,
+    state: &State,
+    plan: JobFunctionResult,
+    scheduled: Time,
+) -> Result<Option<AcceptedJob>, RpcError> {
+    let submission = build_submission(engine, call, state, None)?;
+    let mut entry =
+        call.build_single_entry_job(submission, plan, (scheduled, engine.proposer.wall_now()));
+    let output = large_output::take(call, &mut entry);
+    let mut started = propose_job_submission(engine, call, Body::RunOnce(Box::new(entry))).await?;
+    let record = started.as_mut().and_then(|started| started.record.as_mut());
+    if let Some(record) = record.filter(|it| it.outcome == Some(Outcome::Ok) && output.is_some()) {
+        Arc::make_mut(record).result.result_output = output;
+    }
+    Ok(started)
 }
 
 /// Proposes the log entry for a job call. Returns `None` if the entry was rejected as stale,

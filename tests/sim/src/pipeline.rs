@@ -4,6 +4,7 @@
 //! steps, so that every interleaving that its tasks can have comes up. What the master does without
 //! a call is in [`super::scheduler`].
 
+mod locks;
 mod replies;
 
 use super::clients::{Reply, Request};
@@ -23,6 +24,7 @@ use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::job::call_validation::CallOptions;
 use tiebeam_core::job::declaration::Params;
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::raft_proposal::{Body, JobFunctionResult, JobSubmission, PlannedStateWrite};
 use tiebeam_executor::change_propagation_wait::{
     MemberApplyWaitTracker, change_index_awaiting_members,
@@ -49,7 +51,9 @@ pub(super) struct Call {
     /// The State that the next plan is computed against.
     view: Arc<State>,
     /// Its locks are in flight.
-    reserved: bool,
+    reserved: Option<Arc<[PathLock]>>,
+    /// The lock with which the call tries to be an overwrite, until that fails.
+    overwrite_lock: Option<Arc<[PathLock]>>,
     attempts: JobReplanCounter,
     step: Step,
     /// The newest revision that had been acknowledged when the call came.
@@ -204,6 +208,7 @@ impl Simulation {
             JobCallAdmissionError::Malformed(error) => error,
             JobCallAdmissionError::Denied(why) => RpcError::new(ErrorCode::Forbidden, why),
         })?;
+        let overwrite_lock = admitted.overwrite_lock(&view);
         Ok(Call {
             client,
             attempt,
@@ -211,7 +216,8 @@ impl Simulation {
             job,
             admitted,
             view,
-            reserved: false,
+            reserved: None,
+            overwrite_lock,
             attempts: JobReplanCounter::default(),
             step: Step::Reserve,
             floor: self.ledger.acknowledged_revision,
@@ -289,20 +295,6 @@ impl Simulation {
         Ok(())
     }
 
-    /// The one-entry path if it can be taken; else the long one.
-    fn reserve(&mut self, at: usize, number: u64, call: &mut Call) {
-        let Some(process) = &mut self.machines[at].process else { return };
-        // A wait in memory is the same as a later arrival, so a call here never waits.
-        if !call.admitted.fits_single_entry(&call.view)
-            || !process.inflight_locks.try_acquire(&call.admitted.locks)
-        {
-            return self.queue(at, number, call);
-        }
-        call.reserved = true;
-        call.step = Step::Plan;
-        self.step_soon(at, number);
-    }
-
     /// The long path: the job waits in State for its locks.
     fn queue(&mut self, at: usize, number: u64, call: &mut Call) {
         let inputs = serde_json::to_vec(&call.admitted.params).unwrap_or_default();
@@ -320,6 +312,11 @@ impl Simulation {
         let scheduled = self.wall_clock(at);
         let conflict = call.attempts.replans_exhausted_result(call.view.revision);
         let plan = conflict.unwrap_or_else(|| self.plan_single_entry(at, call, call.view.clone()));
+        let plan = match call.overwrite_lock {
+            Some(_) => plan.into_overwrite(&call.view.config),
+            None => Some(plan),
+        };
+        let Some(plan) = plan else { return self.reserve_whole_path(at, number, call) };
         let submission = self.submission(at, call, None);
         call.step = Step::Asked;
         let entry = call.admitted.build_single_entry_job(
@@ -453,6 +450,9 @@ impl Simulation {
                 let Some(process) = &self.machines[at].process else { return Ok(()) };
                 call.view = process.applied_state.clone();
                 match call.attempts.decide_retry_after_conflict(&call.view, &call.admitted.locks) {
+                    _ if call.overwrite_lock.is_some() => {
+                        self.reserve_whole_path(at, number, &mut call);
+                    }
                     JobConflictRetryDecision::Queue => self.queue(at, number, &mut call),
                     JobConflictRetryDecision::Replan => {
                         call.step = Step::Plan;
@@ -487,14 +487,6 @@ impl Simulation {
 
     fn record_acked_index(&mut self, index: u64) {
         self.ledger.acknowledged_index = self.ledger.acknowledged_index.max(index);
-    }
-
-    fn release_locks(&mut self, at: usize, call: &mut Call) {
-        if let Some(process) = &mut self.machines[at].process
-            && std::mem::take(&mut call.reserved)
-        {
-            process.inflight_locks.leave(&call.admitted.locks, None);
-        }
     }
 
     /// A volatile read, once the State is as new as its read index.

@@ -7,7 +7,7 @@
 //! and do not stop the check.
 
 use super::Failure;
-use super::load::{Call, CallResponse, FinishedJob};
+use super::load::{Call, CallResponse, FinishedJob, SHARED_PATH};
 use super::rpc::Rpc;
 use crate::final_record::wait_for_final_record;
 use serde_json::{Value, json};
@@ -128,6 +128,7 @@ impl Ledger {
         self.compare_history(rpc, &calls).await?;
         self.record_calls(&calls);
         self.compare_values(rpc).await?;
+        self.compare_old_values(rpc, &calls).await?;
         self.compare_marks(rpc, &calls).await
     }
 
@@ -349,6 +350,31 @@ impl Ledger {
             }
         }
         wrong.into_iter().for_each(|what| self.add_finding(what));
+        Ok(())
+    }
+
+    /// Each record of the shared path has the value of the revision before as its old value. An
+    /// undo would otherwise restore a wrong one.
+    async fn compare_old_values(&mut self, rpc: &Rpc, calls: &[Call]) -> Result<(), Failure> {
+        let mut writes: Vec<(u64, &str, &Value)> = Vec::new();
+        for call in calls.iter().filter(|call| call.params["path"] == SHARED_PATH) {
+            if let CallResponse::End(end) = &call.response
+                && let Some(revision) = end.revision
+            {
+                writes.push((revision, end.id.as_str(), &call.params["value"]));
+            }
+        }
+        writes.sort_by_key(|write| write.0);
+        let ids = writes.iter().skip(1).map(|write| json!([write.1])).collect();
+        for (pair, record) in writes.windows(2).zip(rpc.call_batch("job_info", ids).await?) {
+            let ((_, _, old), (_, id, value)) = (pair[0], pair[1]);
+            let right = json!([{"old": old, "op": "replace", "path": SHARED_PATH, "value": value}]);
+            let record = record?;
+            let change = &record["change"];
+            if *change != right {
+                self.add_finding(format!("{id} has recorded {change}, and not {right}"));
+            }
+        }
         Ok(())
     }
 

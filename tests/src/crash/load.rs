@@ -12,6 +12,10 @@ use tokio::task::JoinHandle;
 
 /// Paths that one writer writes in turn: few enough that the tree stays far below its limit.
 const PATHS: u64 = 32;
+/// The path that all writers set, so that its changes are under way together.
+pub(super) const SHARED_PATH: &str = "app/rounds/shared";
+/// One small value in this many goes to that path.
+const SHARED_EVERY: u64 = 2;
 /// One call in this many writes a large value, to force segment rotation and snapshots.
 const LARGE_EVERY: u64 = 24;
 const LARGE_BYTES: usize = 24 << 10;
@@ -151,6 +155,9 @@ impl Writer {
         if self.dice.below(LARGE_EVERY) == 0 {
             let value = format!("{key} {}", self.dice.text(LARGE_BYTES));
             return json!({"path": format!("app/rounds/w{number}/large"), "value": value});
+        }
+        if self.dice.below(SHARED_EVERY) == 0 {
+            return json!({"path": SHARED_PATH, "value": key});
         }
         let path = format!("app/rounds/w{number}/k{}", self.dice.below(PATHS));
         json!({"path": path, "value": key})

@@ -35,7 +35,8 @@ impl State {
             }
             return self.apply_submit(entry, submission);
         }
-        if !self.are_config_reads_current(&run.plan.reads) {
+        let has_other_type = run.plan.is_overwrite && run.plan.overwritten(&self.config).is_none();
+        if has_other_type || !self.are_config_reads_current(&run.plan.reads) {
             return ApplyResult::Stale;
         }
         let mut job = self.new_job(submission);
@@ -58,7 +59,8 @@ impl State {
             }
         };
         let at = |time: Option<Time>| time.unwrap_or(submission.submitted);
-        job.record_mut().scheduling.base_revision = run.plan.base_revision;
+        job.record_mut().scheduling.base_revision =
+            if run.plan.is_overwrite { self.revision } else { run.plan.base_revision };
         job.advance_stage(Move::Accept, at(run.times.scheduled)).expect("submitted accepts");
         job.advance_stage(Move::Begin, at(run.times.executed)).expect("scheduled begins");
         for stage in [Stage::Submitted, Stage::Scheduled, Stage::Executed] {
@@ -209,7 +211,7 @@ impl State {
         job.set_outcome(plan.outcome, plan.error.clone());
         entry.add_log_index_to_job_record(&mut job);
         let result = &mut job.record_mut().result;
-        result.result_output = plan.output.clone();
+        result.result_output = output_of(plan, pending.as_ref());
         result.result_warnings = plan.warnings.clone();
         result.result_revision = revision;
         if self.feature_level >= crate::feature_level::CHECKPOINTS {
@@ -237,6 +239,16 @@ impl State {
         self.jobs.insert(job.sequence, Arc::new(job));
         entry.wake_scheduler_and_agent();
         ApplyResult::Job { id, record: Some(record) }
+    }
+}
+
+fn output_of(
+    plan: &JobFunctionResult,
+    pending: Option<&StagedStateChanges>,
+) -> Option<Arc<serde_json::Value>> {
+    match pending.filter(|_| plan.is_overwrite) {
+        Some(tried) => Some(Arc::new(serde_json::json!(tried.changes))),
+        None => plan.output.clone(),
     }
 }
 

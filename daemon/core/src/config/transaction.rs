@@ -225,6 +225,7 @@ impl Transaction {
             member: if ok { self.member } else { None },
             open: Vec::new(),
             salt: None,
+            is_overwrite: false,
             derived: if ok { self.derived } else { Vec::new() },
         }
     }

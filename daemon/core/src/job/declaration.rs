@@ -308,6 +308,10 @@ pub struct Declaration {
     pub needs_reason: bool,
     /// Whether a dry run of this change may be `volatile`.
     pub has_volatile_preview: bool,
+    /// Whether this call is likely to be an [overwrite](super::overwrite) of its locked path.
+    pub may_overwrite: fn(&State, &Params) -> bool,
+    /// Whether the parameters may be as large as a whole configuration.
+    pub takes_configuration: bool,
     /// Returns the names of further parameters that the current State makes secret, for example
     /// through a schema.
     pub extra_secrets: fn(&State, &Params) -> Vec<&'static str>,
@@ -398,6 +402,8 @@ impl Declaration {
         always_recorded: false,
         needs_reason: false,
         has_volatile_preview: false,
+        may_overwrite: |_, _| false,
+        takes_configuration: false,
         extra_secrets: no_extra_secrets,
         suspect_params: no_extra_secrets,
         precheck: no_precheck,

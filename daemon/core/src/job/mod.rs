@@ -5,6 +5,7 @@ pub mod declaration;
 pub mod deferred;
 pub mod idempotency_keys;
 pub mod live;
+pub mod overwrite;
 pub mod path_lock;
 pub mod queue_index;
 pub mod scheduling;

@@ -9,9 +9,10 @@ use crate::shared::config_path_permits::{covering_permits, revealable_paths};
 use crate::shared::{key_writes, secret_answers};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job::declaration::Declaration;
+use tiebeam_core::job::declaration::{Declaration, Params};
+use tiebeam_core::job::overwrite;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
-use tiebeam_core::{ConfigPath, feature_level};
+use tiebeam_core::{ConfigPath, State, feature_level};
 use tiebeam_proto::RpcError;
 
 params! { struct Args<'a> {
@@ -56,10 +57,21 @@ pub(crate) static JOB: Job = Job {
         precheck: check_app_path,
         scope: Some(|state, caller, params| covering_permits("config_set", state, caller, params)),
         has_volatile_preview: true,
+        may_overwrite,
+        takes_configuration: true,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(config_set(run)),
 };
+
+fn may_overwrite(state: &State, params: &Params) -> bool {
+    let args = Args::read(params);
+    let old = overwrite::replaceable(&state.config, &args.path);
+    args.expect_revision.is_none()
+        && old.zip(args.value).is_some_and(|(old, new)| {
+            old != new && (args.as_text || overwrite::is_same_type(old, new))
+        })
+}
 
 async fn config_set(run: Run) -> Result<Value, JobError> {
     let args = Args::read(run.params());
