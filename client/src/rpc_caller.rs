@@ -514,8 +514,9 @@ fn classify_attempt(
             reason: body_excerpt(&answer.body),
         })),
         413 => Err(CallRetryAction::Final(Error::Rpc(
-            RpcError::new(ErrorCode::TooLarge, "the call is larger than the daemon takes")
-                .hint("a request body has at most 1 MiB"),
+            RpcError::new(ErrorCode::TooLarge, "the call is larger than the daemon takes").hint(
+                format!("a call has at most {} MiB", tiebeam_proto::limits::CALL_BYTES_MAX >> 20),
+            ),
         ))),
         503 => Err(CallRetryAction::Next {
             error: Box::new(Error::NoMaster { address: name() }),

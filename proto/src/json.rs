@@ -93,11 +93,20 @@ impl From<ParseError> for RpcError {
 ///
 /// [`ParseError`] with the offset and the reason.
 pub fn parse(body: &[u8], depth: usize) -> Result<Value, ParseError> {
+    parse_within(body, depth, VALUES_MAX)
+}
+
+/// As [`parse`], with this limit on the number of values.
+///
+/// # Errors
+///
+/// [`ParseError`] with the offset and the reason.
+pub fn parse_within(body: &[u8], depth: usize, values_max: usize) -> Result<Value, ParseError> {
     let text = std::str::from_utf8(body)
         .map_err(|error| ParseError { at: error.valid_up_to(), reason: Reason::NotUtf8 })?;
     let skipped = if text.starts_with('\u{feff}') { '\u{feff}'.len_utf8() } else { 0 };
     let text = text.get(skipped..).unwrap_or_default();
-    if let Some((at, reason)) = find_limit_violation(text.as_bytes(), depth) {
+    if let Some((at, reason)) = find_limit_violation(text.as_bytes(), depth, values_max) {
         return Err(ParseError { at: at + skipped, reason });
     }
     let mut reader = serde_json::Deserializer::from_str(text);
@@ -175,12 +184,12 @@ impl<'de> Visitor<'de> for VerbatimJsonVisitor {
     }
 }
 
-/// The first position at which the input exceeds `depth`, [`VALUES_MAX`] or the integer range, and
+/// The first position at which the input exceeds `depth`, `values_max` or the integer range, and
 /// the reason.
 ///
 /// This is a single pass that runs before any recursion or allocation. It sees the same brackets as
 /// the parser up to the first syntax error, where the parser stops.
-fn find_limit_violation(text: &[u8], depth: usize) -> Option<(usize, Reason)> {
+fn find_limit_violation(text: &[u8], depth: usize, values_max: usize) -> Option<(usize, Reason)> {
     let mut level = 0_usize;
     let mut in_string = false;
     let mut escaped = false;
@@ -209,7 +218,7 @@ fn find_limit_violation(text: &[u8], depth: usize) -> Option<(usize, Reason)> {
             b',' => weight += 1,
             _ => {}
         }
-        if weight > VALUES_MAX {
+        if weight > values_max {
             return Some((at, Reason::TooMany));
         }
     }

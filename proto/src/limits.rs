@@ -2,9 +2,14 @@
 
 use std::time::Duration;
 
-/// Maximum size of a request body in bytes. It easily fits a configuration value of 512 KiB or a
-/// certificate chain.
+/// Maximum bytes of a WebSocket's message, of an alert, and of the parameters of most jobs. It
+/// easily fits a configuration value of 512 KiB or a certificate chain.
 pub const BODY_BYTES_MAX: usize = 1 << 20;
+/// Maximum bytes of an RPC's body. It fits a whole configuration, also with spaces and escapes.
+pub const CALL_BYTES_MAX: usize = 2 * CONFIG_LIMITS.1;
+/// The bytes of an RPC's body that are read before its login is checked. Parsed, they take at most
+/// 20 MiB of memory.
+pub const CALL_BYTES_UNVERIFIED: usize = 256 << 10;
 /// Maximum nesting depth of JSON containers or XML values. Clients written for ConfD, whose API
 /// Tiebeam implements, send at most 5 levels.
 pub const NESTING_MAX: usize = 64;
@@ -12,6 +17,8 @@ pub const NESTING_MAX: usize = 64;
 /// takes 32 bytes of memory and an object 600. Without this limit, a body of 1 MiB of tiny objects
 /// would take 80 MiB of memory, and with it at most 20 MiB.
 pub const VALUES_MAX: usize = 128 << 10;
+/// [`VALUES_MAX`] for an RPC's body: a whole configuration with 8 bytes for each value.
+pub const CALL_VALUES_MAX: usize = CONFIG_LIMITS.1 / 8;
 /// The largest output that the record of a read by `job_exec` keeps.
 pub const READ_OUTPUT_KEPT_MAX: usize = 16 << 10;
 /// Maximum number of calls in a JSON-RPC batch or a `system.multicall`.

@@ -124,6 +124,7 @@ pub struct ClientCertificate {
 }
 
 /// The unverified credentials of a request. The type has no `Debug`, because it holds secrets.
+#[derive(Clone)]
 pub enum RequestCredentials {
     /// `Authorization: Basic`.
     Basic {

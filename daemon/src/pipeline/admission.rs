@@ -5,7 +5,7 @@
 //! two-person rule. A freeze is checked when the job begins, unless that would waste an approval.
 
 use super::submit::{calling_user_and_time, format_request_source, internal_error};
-use super::{approval, call_locks, failed_devices, saved_plan_lookup};
+use super::{admission_limits, approval, call_locks, failed_devices, saved_plan_lookup};
 use crate::auth::AccessDetails;
 use crate::engine::Engine;
 use crate::engine::config_read_permission::denial;
@@ -50,6 +50,7 @@ pub(super) fn admit(
     mut kwargs: CallOptions,
 ) -> Result<AdmittedJobCall, RpcError> {
     let mut caller = origin.call_context(engine)?;
+    admission_limits::check_parameter_bytes(&engine.applied.state(), job, &kwargs.params)?;
     check_integer_range(&kwargs.params)?;
     failed_devices::resolve(engine, &mut caller, job, &mut kwargs.params)?;
     let plan = saved_plan_lookup::resolve_saved_plan(engine, &caller.user, job, &mut kwargs)?;

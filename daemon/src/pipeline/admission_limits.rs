@@ -3,11 +3,15 @@
 //! log entries are applied.
 
 use crate::engine::Engine;
+use serde_json::Value;
+use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::job::deferred::DEFERRED_MAX;
-use tiebeam_core::{Job, State};
+use tiebeam_core::{Job, State, feature_level};
 use tiebeam_executor::job_call_admission::AdmittedJobCall;
 use tiebeam_proto::json::weight_of_members;
-use tiebeam_proto::limits::{READ_PARAMETERS_BYTES_PER_HOUR, WAITING_JOBS_BYTES_MAX};
+use tiebeam_proto::limits::{
+    BODY_BYTES_MAX, READ_PARAMETERS_BYTES_PER_HOUR, WAITING_JOBS_BYTES_MAX,
+};
 use tiebeam_proto::{ErrorCode, Kind, RpcError};
 
 /// Job parameters up to this estimated size do not count towards a user's byte quotas. The number
@@ -28,6 +32,36 @@ pub fn check_admission_limits(
     check_disk_space(engine, call)?;
     check_deferred_job_limit(state, call)?;
     charge_read_job_history_quota(engine, state, call)
+}
+
+/// Only a configuration may be larger than [`BODY_BYTES_MAX`]. Other parameters go to commands,
+/// plug-ins and devices, whose channels are sized for that limit.
+///
+/// # Errors
+/// The parameters are too large for this job, or for the cluster's feature level.
+pub fn check_parameter_bytes(
+    state: &State,
+    job: &Declaration,
+    params: &Params,
+) -> Result<(), RpcError> {
+    let hint = match job.takes_configuration {
+        true if state.feature_level >= feature_level::LARGE_CALLS => return Ok(()),
+        _ if params.values().map(least_bytes).sum::<usize>() <= BODY_BYTES_MAX => return Ok(()),
+        true => "upgrade all nodes, or send it in several calls",
+        false => "send it in several calls, or put large content into a bucket",
+    };
+    let text = format!("the parameters of {} may have {} MiB", job.name, BODY_BYTES_MAX >> 20);
+    Err(RpcError::new(ErrorCode::TooLarge, text).field("params").hint(hint))
+}
+
+/// No protocol sends the value in fewer bytes.
+fn least_bytes(value: &Value) -> usize {
+    2 + match value {
+        Value::String(text) => text.len(),
+        Value::Array(items) => items.iter().map(least_bytes).sum(),
+        Value::Object(members) => members.iter().map(|(key, it)| key.len() + least_bytes(it)).sum(),
+        Value::Null | Value::Bool(_) | Value::Number(_) => 0,
+    }
 }
 
 pub fn is_disk_full_error(error: &RpcError) -> bool {

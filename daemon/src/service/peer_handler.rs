@@ -39,8 +39,8 @@ use tiebeamd_front::service_trait::{
 use tiebeamd_store::blobs::is_digest;
 use tiebeamd_store::blobs::job_references::{JobsReferencingBlob, TEXT_BYTES_MAX};
 
-/// The maximum size of a request body. It must hold a 1 MiB call with its metadata, or a proposal.
-const BODY_MAX: usize = 9 << 20;
+/// The maximum size of a request body. It must hold a call with its metadata, or a proposal.
+const BODY_MAX: usize = 2 * tiebeam_proto::limits::CALL_BYTES_MAX;
 
 pub type PeerResponse = Response<BoxBody<Bytes, io::Error>>;
 

@@ -39,8 +39,8 @@ pub(super) fn parse_yaml_document(
 ) -> Result<Option<Node>, YamlError> {
     let events = Parser::new_from_str(text);
     // For an input above 1 MiB, raise the limit on the number of values in proportion to the
-    // input's size. A remote client cannot use this to exhaust memory, because request bodies are
-    // limited to 1 MiB. A larger input is the user's own local file, such as a list of all devices.
+    // input's size. A remote client cannot use this to exhaust memory, because a call's size is
+    // limited. A larger input is the user's own local file, such as a list of all devices.
     let left = VALUES_MAX.max(text.len() / 8);
     let mut reader = YamlNodeTreeBuilder {
         text,

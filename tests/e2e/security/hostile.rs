@@ -142,14 +142,14 @@ fn oversized_or_deeply_nested_requests_get_an_error_code() {
 #[test]
 fn oversized_body_gets_413_or_401_if_unauthenticated() {
     let mut node = start_node();
-    for size in [(1 << 20) + 1, 3 << 20, 16 << 20] {
+    for size in [(8 << 20) + 1, 12 << 20, 32 << 20] {
         let mut wire = node.connect();
         let answered = wire.request("POST", "/", &node.admin(), &[], &vec![b' '; size]);
         // If the body exceeds the drain limit, the connection may close before it is fully sent.
         if let Ok(reply) = answered {
             assert_eq!(reply.status, 413, "{size}");
         } else {
-            assert!(size > 4 << 20, "{size} bytes are drained and answered");
+            assert!(size > 16 << 20, "{size} bytes are drained and answered");
         }
     }
     let padded = |size: usize| {
@@ -157,7 +157,7 @@ fn oversized_body_gets_413_or_401_if_unauthenticated() {
         body.resize(size, b' ');
         body
     };
-    assert_eq!(post(&node, "/", &padded(1 << 20)).status, 200, "exactly the limit");
+    assert_eq!(post(&node, "/", &padded(8 << 20)).status, 200, "exactly the limit");
     // Without a login, the server reads at most 8 KiB and parses none of these bodies.
     for body in [padded(5000), vec![b'['; 100_000], b"<!DOCTYPE a>".to_vec()] {
         let mut wire = node.connect();

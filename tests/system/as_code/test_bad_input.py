@@ -151,13 +151,13 @@ def test_a_prune_of_what_is_needed_fails(pipeline, case):
 
 
 def test_an_empty_a_misnamed_or_a_huge_definition_prunes_nothing(pipeline):
-    huge = {"values": {f"app/v{at}": "x" * 60_000 for at in range(18)}, "devices": {}}
+    huge = {"values": {f"app/v{at}": "x" * 60_000 for at in range(140)}, "devices": {}}
     cases = [
         ({"README": "later"}, "no *.yaml"),
         ({"a.yaml": "cluster: test"}, "no section"),
         ({"a.yaml": "devices: {}", "b.ymal": "devices: {n1: {}}"}, "b.ymal"),
         ({"a.yaml": "devices: {}", "b.yaml.txt": "devices: {n1: {}}"}, "b.yaml.txt"),
-        ({"a.yaml": json.dumps(huge)}, "1 MiB"),
+        ({"a.yaml": json.dumps(huge)}, "8 MiB"),
     ]
     with pipeline.leaves_no_record():
         for files, cause in cases:

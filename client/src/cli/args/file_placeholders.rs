@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::Path;
-use tiebeam_proto::limits::BODY_BYTES_MAX;
+use tiebeam_proto::limits::CALL_BYTES_MAX;
 
 /// The source of file contents, which tests replace.
 pub trait ArgumentFileReader {
@@ -34,7 +34,7 @@ impl ArgumentFileReader for CachingArgumentFileReader {
         if let Some(content) = self.cache.get(name) {
             return Ok(content.clone());
         }
-        let content = read_file_limited(name, BODY_BYTES_MAX, "a request")?;
+        let content = read_file_limited(name, CALL_BYTES_MAX, "a request")?;
         self.cache.insert(name.to_owned(), content.clone());
         Ok(content)
     }

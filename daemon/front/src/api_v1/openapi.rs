@@ -52,7 +52,7 @@ fn route_operations(route: &ApiV1Route) -> Value {
             post["requestBody"] =
                 json!({"required": true, "content": {"application/json": {"schema": schema}}});
             post["responses"]["409"] = json!({"description": "more than `max` alerts fire"});
-            post["responses"]["413"] = json!({"description": "the body has more than 1 MiB"});
+            post["responses"]["413"] = json!({"description": "the body is too large"});
             json!({"post": post})
         }
         ApiRouteAction::Job => {

@@ -1,6 +1,6 @@
 //! Reading request bodies under their limits, and draining those that are not wanted.
 //!
-//! A body is read completely, up to [`BODY_BYTES_MAX`] and within [`BODY_READ`]. The total size of
+//! A body is read completely, up to its route's limit and within [`BODY_READ`]. The total size of
 //! all bodies in memory is limited too. If the response does not need the body, the body is still
 //! drained within limits, because some HTTP/2 clients fail if the response arrives first.
 
@@ -12,10 +12,10 @@ use http_body_util::BodyExt;
 use hyper::body::{Body, Bytes, Incoming};
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_proto::limits::{BODY_BYTES_MAX, BODY_READ};
+use tiebeam_proto::limits::{BODY_READ, CALL_BYTES_MAX};
 
 /// The maximum number of bytes that are drained from an unwanted body.
-const DRAIN_BYTES_MAX: usize = 4 * BODY_BYTES_MAX;
+const DRAIN_BYTES_MAX: usize = 2 * CALL_BYTES_MAX;
 /// Timeout for a client that expects `100 Continue` over HTTP/2. curl and Go send the body after a
 /// second anyway, and other clients never do.
 const CONTINUE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -26,7 +26,7 @@ const DRAIN_TIME_MAX: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub struct BufferedBody {
     pub bytes: Vec<u8>,
-    _permit: BodyPermit,
+    permit: BodyPermit,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -71,38 +71,56 @@ pub async fn read_body(
     max: usize,
     admission: &Arc<Limiter>,
 ) -> Result<BufferedBody, BodyError> {
-    let length = content_length(&parts.headers).unwrap_or(0);
-    if length > max {
-        return Err(BodyError::TooLarge);
+    let mut buffered = BufferedBody::new(admission);
+    buffered.fill(body, parts, max).await.map(|()| buffered)
+}
+
+impl BufferedBody {
+    pub fn new(admission: &Arc<Limiter>) -> BufferedBody {
+        BufferedBody { bytes: Vec::new(), permit: admission.new_body_memory_permit() }
     }
-    // A client that sent `Expect: 100-continue` sends the body once the server starts reading it.
-    // Remove the header, so that `discard_remaining_body` does not treat the body as unsent.
-    let expects = parts.headers.remove(EXPECT).is_some();
-    let mut permit = admission.new_body_memory_permit();
-    let mut bytes = Vec::new();
-    let reading = async {
-        // Over HTTP/1.1, hyper sends `100 Continue` when the body is read. Over HTTP/2, hyper never
-        // sends it.
-        let mut next = match expects && parts.version == Version::HTTP_2 {
-            true => tokio::time::timeout(CONTINUE_TIMEOUT, next_chunk(body))
-                .await
-                .map_err(|_silent| BodyError::AwaitsContinue)??,
-            false => next_chunk(body).await?,
-        };
-        while let Some(chunk) = next {
-            if bytes.len() + chunk.len() > max {
-                return Err(BodyError::TooLarge);
-            }
-            if !permit.try_add(chunk.len()) {
-                return Err(BodyError::OverBudget);
-            }
-            bytes.extend_from_slice(&chunk);
-            next = next_chunk(body).await?;
+
+    /// As [`read_body`]. After [`BodyError::TooLarge`], a call with a higher `max` reads on.
+    ///
+    /// # Errors
+    ///
+    /// [`BodyError`].
+    pub async fn fill(
+        &mut self,
+        body: &mut Incoming,
+        parts: &mut Parts,
+        max: usize,
+    ) -> Result<(), BodyError> {
+        if content_length(&parts.headers).unwrap_or(self.bytes.len()) > max {
+            return Err(BodyError::TooLarge);
         }
-        Ok(())
-    };
-    tokio::time::timeout(BODY_READ, reading).await.map_err(|_late| BodyError::TimedOut)??;
-    Ok(BufferedBody { bytes, _permit: permit })
+        // A client that sent `Expect: 100-continue` sends the body once the server starts reading
+        // it. Remove the header, so that `discard_remaining_body` does not treat the body as
+        // unsent.
+        let expects = parts.headers.remove(EXPECT).is_some();
+        let reading = async {
+            // Over HTTP/1.1, hyper sends `100 Continue` when the body is read. Over HTTP/2, hyper
+            // never sends it.
+            let mut next = match expects && parts.version == Version::HTTP_2 {
+                true => tokio::time::timeout(CONTINUE_TIMEOUT, next_chunk(body))
+                    .await
+                    .map_err(|_silent| BodyError::AwaitsContinue)??,
+                false => next_chunk(body).await?,
+            };
+            while let Some(chunk) = next {
+                if !self.permit.try_add(chunk.len()) {
+                    return Err(BodyError::OverBudget);
+                }
+                self.bytes.extend_from_slice(&chunk);
+                if self.bytes.len() > max {
+                    return Err(BodyError::TooLarge);
+                }
+                next = next_chunk(body).await?;
+            }
+            Ok(())
+        };
+        tokio::time::timeout(BODY_READ, reading).await.map_err(|_late| BodyError::TimedOut)?
+    }
 }
 
 pub(crate) async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, BodyError> {

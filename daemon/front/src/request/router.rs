@@ -29,7 +29,9 @@ use http::{Method, Request, StatusCode};
 use hyper::body::Incoming;
 use std::sync::Arc;
 use tiebeam_proto::ErrorCode;
-use tiebeam_proto::limits::{BODY_BYTES_BEFORE_LOGIN, BODY_BYTES_MAX, OIDC_BODY_BYTES_MAX};
+use tiebeam_proto::limits::{
+    BODY_BYTES_BEFORE_LOGIN, CALL_BYTES_MAX, CALL_BYTES_UNVERIFIED, OIDC_BODY_BYTES_MAX,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Endpoint {
@@ -299,38 +301,69 @@ fn extract_rpc_credentials(
     }
 }
 
+/// Reads the body of an RPC. A large one is read only after its login, whose caller is returned.
+async fn read_call(
+    connection: &Arc<AcceptedHttpConnection>,
+    parts: &mut Parts,
+    mut body: Incoming,
+    claim: &ParsedCredentials,
+) -> Result<(BufferedBody, Option<Arc<AuthenticatedCaller>>), HttpResponse> {
+    use BodyError::{AwaitsContinue, Broken, TimedOut, TooLarge};
+    let mut max = match claim {
+        ParsedCredentials::Malformed => {
+            return Err(
+                discard_body_and_respond(parts, body, basic_challenge_response(parts)).await
+            );
+        }
+        ParsedCredentials::None => OIDC_BODY_BYTES_MAX,
+        ParsedCredentials::Login(_) => CALL_BYTES_UNVERIFIED,
+    };
+    let mut buffered = BufferedBody::new(&connection.shared.admission);
+    let mut read = buffered.fill(&mut body, parts, max).await;
+    let mut verified = None;
+    if let (Err(TooLarge), ParsedCredentials::Login(credentials)) = (&read, claim) {
+        match Box::pin(authenticate(connection, parts, credentials.clone())).await {
+            Ok(caller) => verified = Some(caller),
+            Err(refusal) => {
+                drop(buffered);
+                return Err(discard_body_and_respond(parts, body, refusal).await);
+            }
+        }
+        max = CALL_BYTES_MAX;
+        read = buffered.fill(&mut body, parts, max).await;
+    }
+    let Err(error) = read else { return Ok((buffered, verified)) };
+    drop(buffered);
+    Err(match (error, claim) {
+        // The client waits for `100 Continue` and has not sent its body. Respond with 417, so that
+        // it retries without waiting. A 401 could be wrong even if the headers have no credentials,
+        // because the unsent body may be a login call.
+        (AwaitsContinue, _) => http_response::expectation_failed(),
+        (TooLarge | TimedOut | Broken(_), ParsedCredentials::None) => {
+            discard_body_and_respond(parts, body, basic_challenge_response(parts)).await
+        }
+        (error, _) => body_error_response(parts, body, &error, max).await,
+    })
+}
+
 async fn handle_rpc(
     connection: &Arc<AcceptedHttpConnection>,
     mut parts: Parts,
-    mut body: Incoming,
+    body: Incoming,
     endpoint: Endpoint,
 ) -> HttpResponse {
-    use BodyError::{AwaitsContinue, Broken, TimedOut, TooLarge};
     if let Some(encoding) = body::content_encoding(&parts.headers) {
         let refusal = http_response::unsupported_encoding(encoding);
         return discard_body_and_respond(&parts, body, refusal).await;
     }
     let claim = extract_rpc_credentials(connection, &parts, endpoint);
-    let max = match claim {
-        ParsedCredentials::Malformed => {
-            return discard_body_and_respond(&parts, body, basic_challenge_response(&parts)).await;
-        }
-        ParsedCredentials::None => OIDC_BODY_BYTES_MAX,
-        ParsedCredentials::Login(_) => BODY_BYTES_MAX,
+    let (buffered, verified) = match read_call(connection, &mut parts, body, &claim).await {
+        Ok(read) => read,
+        Err(refusal) => return refusal,
     };
+    let (message, bytes) = (parse_rpc_body(&buffered, endpoint, connection), buffered.bytes.len());
+    drop(buffered);
     let shared = &connection.shared;
-    let read = body::read_body(&mut body, &mut parts, max, &shared.admission).await;
-    let (message, bytes) = match (read, &claim) {
-        (Ok(charged), _) => (parse_rpc_body(&charged, endpoint, connection), charged.bytes.len()),
-        // The client waits for `100 Continue` and has not sent its body. Respond with 417, so that
-        // it retries without waiting. A 401 could be wrong even if the headers have no credentials,
-        // because the unsent body may be a login call.
-        (Err(AwaitsContinue), _) => return http_response::expectation_failed(),
-        (Err(TooLarge | TimedOut | Broken(_)), ParsedCredentials::None) => {
-            return discard_body_and_respond(&parts, body, basic_challenge_response(&parts)).await;
-        }
-        (Err(error), _) => return body_error_response(&parts, body, &error, max).await,
-    };
     let credentials = match claim {
         // Ignore the client certificate of a login call if it names no cluster user or node, and
         // let the call's arguments authenticate the caller. Such a certificate may be present only
@@ -358,8 +391,8 @@ async fn handle_rpc(
     {
         return answer;
     }
-    let caller = match credentials {
-        None => None,
+    let caller = match credentials.filter(|_| verified.is_none()) {
+        None => verified,
         Some(credentials) => match authenticate(connection, &parts, credentials).await {
             Ok(caller) => Some(caller),
             Err(_) if may_lack_login(connection, &message) => return http_response::no_master(),

@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use serde_json::{Map, Value};
 use std::future::Future;
 use tiebeam_proto::json::{self, Reason};
-use tiebeam_proto::limits::{BATCH_MAX, NESTING_MAX};
+use tiebeam_proto::limits::{BATCH_MAX, CALL_VALUES_MAX, NESTING_MAX};
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 
 /// A parsed JSON-RPC request body.
@@ -61,10 +61,11 @@ pub fn parse_message(body: &[u8]) -> JsonBody {
 ///
 /// `parse_error` with the position in the input.
 pub fn parse_json(body: &[u8]) -> Result<Value, RpcError> {
-    json::parse(body, NESTING_MAX).map_err(|error| {
+    json::parse_within(body, NESTING_MAX, CALL_VALUES_MAX).map_err(|error| {
         let wrong = RpcError::new(error.code(), format!("no JSON: {error}"));
         match error.reason {
             Reason::TooDeep(_) => wrong.hint(format!("at most {NESTING_MAX} levels")),
+            Reason::TooMany => wrong.hint("send it in several calls"),
             Reason::TooLong => RpcError::new(error.code(), error.to_string())
                 .hint("send a text: a number would lose digits"),
             _ => wrong,

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 use std::time::Duration;
+use tiebeam_proto::limits::{CALL_BYTES_MAX, CALL_BYTES_UNVERIFIED};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::mpsc::{Sender, channel};
@@ -129,7 +130,7 @@ async fn an_idle_connection_is_closed_and_one_with_an_open_request_is_not() {
 #[tokio::test]
 async fn a_body_over_the_limit_is_413() {
     let running = start().await;
-    let long = " ".repeat((1 << 20) + 1);
+    let long = " ".repeat(CALL_BYTES_MAX + 1);
     assert_eq!(running.post("/", Some(&admin()), &long).await.status, 413);
     let chunked = format!(
         "POST / HTTP/1.1\r\nHost: 127.0.0.1\r\nAuthorization: {}\r\n\
@@ -138,8 +139,25 @@ async fn a_body_over_the_limit_is_413() {
         long.len()
     );
     assert_eq!(running.send(&chunked).await.status, 413);
-    let fits = format!("{ECHO}{}", " ".repeat((1 << 20) - ECHO.len()));
+    let fits = format!("{ECHO}{}", " ".repeat(CALL_BYTES_MAX - ECHO.len()));
     assert_eq!(running.post("/", Some(&admin()), &fits).await.status, 200);
+}
+
+#[tokio::test]
+async fn a_large_body_is_read_only_after_its_login() {
+    let running = start().await;
+    let long = format!("{ECHO}{}", " ".repeat(CALL_BYTES_UNVERIFIED));
+    for (login, status) in [(admin(), 200), (super::client::basic("admin", "wrong"), 401)] {
+        let head = format!("POST / HTTP/1.1\r\nHost: 127.0.0.1\r\nAuthorization: {login}\r\n");
+        let chunks = format!("{:x}\r\n{long}\r\n0\r\n\r\n", long.len());
+        let chunked = format!("{head}Transfer-Encoding: chunked\r\n\r\n{chunks}");
+        assert_eq!(running.send(&chunked).await.status, status);
+        let asking =
+            format!("{head}Expect: 100-continue\r\nContent-Length: {}\r\n\r\n", long.len());
+        let mut stream = running.tls_stream("http/1.1", None).await;
+        stream.write_all(asking.as_bytes()).await.unwrap();
+        assert_eq!(read_response(&mut stream).await.status, if status == 200 { 100 } else { 401 });
+    }
 }
 
 #[tokio::test]
@@ -153,7 +171,7 @@ async fn an_oversized_body_after_100_continue_is_drained_before_413() {
     );
     stream.write_all(head.as_bytes()).await.unwrap();
     assert_eq!(read_response(&mut stream).await.status, 100);
-    let long = " ".repeat(2 << 20);
+    let long = " ".repeat(CALL_BYTES_MAX + (1 << 20));
     let body = format!("{:x}\r\n{long}\r\n0\r\n\r\n", long.len());
     stream.write_all(body.as_bytes()).await.unwrap();
     assert_eq!(read_response(&mut stream).await.status, 413);

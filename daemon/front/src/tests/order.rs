@@ -191,7 +191,7 @@ async fn metrics_require_permission_except_on_the_metrics_listener() {
 async fn early_answers_over_http_2_come_after_the_body() {
     let running = start().await;
     let mut sender = running.h2().await;
-    let big = vec![b' '; (1 << 20) + 1];
+    let big = vec![b' '; tiebeam_proto::limits::CALL_BYTES_MAX + 1];
     for (login, body, expected) in [
         (Some(admin()), big.clone(), 413),
         (None, big, 401),

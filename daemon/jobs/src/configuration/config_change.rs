@@ -43,6 +43,7 @@ pub(crate) static JOB: Job = Job {
         }),
         has_volatile_preview: true,
         since_level: feature_level::SEVERAL_PATHS,
+        takes_configuration: true,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(config_change(run)),

@@ -54,6 +54,7 @@ pub(crate) static JOB: Job = Job {
             covering_permits("config_merge", state, caller, params)
         }),
         has_volatile_preview: true,
+        takes_configuration: true,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(config_merge(run)),

@@ -78,6 +78,7 @@ const WITH_DEFINITION: Declaration = Declaration {
             false => vec![Args::definition.name],
         }
     },
+    takes_configuration: true,
     since_level: SITE_SAFETY,
     ..Declaration::READ
 };

@@ -32,7 +32,8 @@ pub struct RaftNodeSettings {
     pub uncommitted_bytes_max: u64,
     /// Maximum payload bytes released for apply at once, so that ticks can run in between.
     pub committed_bytes_max: u64,
-    /// Maximum payload of one entry. The default of 8 MiB is twice the largest configuration.
+    /// Maximum payload of one entry. The default of 32 MiB holds a change of every value in a full
+    /// configuration, whose writes and diff repeat each path.
     pub entry_bytes_max: usize,
     /// Maximum number of pending reads.
     pub reads_max: usize,
@@ -53,7 +54,7 @@ impl RaftNodeSettings {
             inflight_max: 256,
             uncommitted_bytes_max: 64 << 20,
             committed_bytes_max: 4 << 20,
-            entry_bytes_max: 8 << 20,
+            entry_bytes_max: 32 << 20,
             reads_max: 10_000,
         }
     }

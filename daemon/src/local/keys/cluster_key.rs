@@ -30,9 +30,8 @@ const DIGEST_BYTES: usize = 16;
 const KEYS_MAX: usize = 1000;
 const TOO_MANY: KeyManagementError =
     KeyManagementError::Malformed { file: CLUSTER_KEY, reason: "there are too many keys" };
-/// The size limit of a value to encrypt. It is large enough for all parameters of an RPC call,
-/// whose body is at most 1 MiB.
-pub const SEALED_BYTES_MAX: usize = 2 << 20;
+/// The size limit of a value to encrypt. It is large enough for all parameters of an RPC call.
+pub const SEALED_BYTES_MAX: usize = 2 * tiebeam_proto::limits::CALL_BYTES_MAX;
 
 /// One cluster key and the subkeys derived from it.
 struct ClusterKey {

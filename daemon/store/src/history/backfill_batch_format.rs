@@ -18,9 +18,9 @@ use tiebeam_proto::chain::{GENESIS, Hash};
 /// Maximum bytes of records in one batch, not counting its last record.
 pub const BATCH_BYTES: usize = 1 << 20;
 
-/// Maximum uncompressed size of a received batch: [`BATCH_BYTES`] plus the largest record, which is
-/// a full configuration, plus a margin.
-const BATCH_RAW_BYTES_MAX: u32 = 32 << 20;
+/// Maximum uncompressed size of a received batch: [`BATCH_BYTES`] plus the largest record, plus a
+/// margin. A record has the parameters and twice the diff of its log entry.
+const BATCH_RAW_BYTES_MAX: u32 = 96 << 20;
 
 /// The version of the batch format.
 const VERSION: u8 = 1;

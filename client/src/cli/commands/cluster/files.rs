@@ -13,13 +13,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use tiebeam_inventory::device_fields::STRING_FIELDS;
 use tiebeam_inventory::hostlist;
-use tiebeam_proto::limits::BODY_BYTES_MAX;
+use tiebeam_proto::limits::CALL_BYTES_MAX;
 use tiebeam_proto::nearest::nearest;
 use tiebeam_proto::yaml::{self, Content, Name, Node, YamlError};
 
 const SUFFIXES: [&str; 2] = ["yaml", "yml"];
 /// Comments and indentation make a file larger than the call that it becomes.
-const FILE_BYTES_MAX: usize = 4 * BODY_BYTES_MAX;
+const FILE_BYTES_MAX: usize = 4 * CALL_BYTES_MAX;
 
 pub(super) struct Definition {
     pub content: Value,

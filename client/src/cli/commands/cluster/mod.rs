@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::Duration;
 use tiebeam_proto::ResultObject;
+use tiebeam_proto::limits::{CALL_BYTES_MAX, REASON_BYTES_MAX};
 
 /// Keep the cluster's definition in files
 ///
@@ -97,9 +98,12 @@ impl Call {
             params["secrets"] = files::read_secrets(file)?;
         }
         let bytes = params.to_string().len();
-        if bytes > tiebeam_proto::limits::BODY_BYTES_MAX - tiebeam_proto::limits::REASON_BYTES_MAX {
+        if bytes > CALL_BYTES_MAX - REASON_BYTES_MAX {
             return Err(CliError::usage_with_hint(
-                format!("the definition has {bytes} bytes, and a call may have 1 MiB"),
+                format!(
+                    "the definition has {bytes} bytes, and a call may have {} MiB",
+                    CALL_BYTES_MAX >> 20
+                ),
                 "put the fields that devices share into a profile, or apply it in parts",
             ));
         }

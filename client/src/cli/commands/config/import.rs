@@ -11,12 +11,12 @@ use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::session::CliSession;
 use serde_json::{Value, json};
-use tiebeam_proto::limits::BODY_BYTES_MAX;
+use tiebeam_proto::limits::CALL_BYTES_MAX;
 use tiebeam_proto::path::escape;
 use tiebeam_proto::record::is_hidden_secret;
 
 /// An export is several times as large as its values.
-const FILE_BYTES_MAX: usize = 16 << 20;
+const FILE_BYTES_MAX: usize = 4 * CALL_BYTES_MAX;
 
 /// Merge a file below `app`: show the diff, ask, then apply exactly that diff
 ///
@@ -45,9 +45,9 @@ impl ConfigImportCommand {
         let name = self.source.file.to_string_lossy();
         let bytes = read_file_limited(&name, FILE_BYTES_MAX, "an import")?;
         let Content { path, value, notes, mut warnings, takes_in } = self.source.parse(&bytes)?;
-        if value.to_string().len() > BODY_BYTES_MAX {
+        if value.to_string().len() > CALL_BYTES_MAX {
             let message =
-                format!("{name} is larger than a request may be ({BODY_BYTES_MAX} bytes)");
+                format!("{name} is larger than a request may be ({CALL_BYTES_MAX} bytes)");
             return Err(CliError::usage_with_hint(message, "import it in parts"));
         }
         find_expressions(&path, &value, &mut warnings);
