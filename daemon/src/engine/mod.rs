@@ -22,6 +22,7 @@ pub mod history_scan_permits;
 pub mod ldap_lookup;
 pub mod login_validity;
 pub mod old_members;
+pub mod old_values;
 pub mod one_time_browser_codes;
 pub mod paged_history_search;
 pub mod path_watchers;

@@ -7,6 +7,7 @@ import pytest
 import tiebeam
 
 from lab.records import wait_for_record
+from lab.seeds import dice
 
 LARGE = {f"k{number:03}": f"{number:0100}" for number in range(400)}
 
@@ -92,3 +93,28 @@ def test_the_log_of_a_path_is_whole_among_the_changes_of_others(make_cluster):
     cluster.nodes[0].restart()
     log = cluster.output("config_log", path="app/web/port")
     assert [entry["revision"] for entry in log] == revisions
+
+
+def test_old_values_of_a_path_are_those_of_the_whole_configuration(make_cluster):
+    cluster, generator = make_cluster(), dice()
+    paths = ["app/a", "app/a/b", "app/a/b/c", "app/a/bb", "app/d", "app/d/e"]
+    revisions = [cluster.client.config_set("app/a", {"b": {"c": 0}}).revision]
+    for number in range(60):
+        path = generator.choice(paths)
+        value = generator.choice([number, float(number), {"b": {"c": number}}, {"e": []}, None])
+        change = ("config_delete", {}) if value is None else ("config_set", {"value": value})
+        revisions.append(cluster.exec(change[0], change[1], path=path).revision)
+
+    def old(revision, **path):
+        params = {"revision": revision, **path}
+        return cluster.client.exec("config_get", params, volatile=True, check=False).output
+
+    for revision in filter(None, revisions):
+        whole = old(revision)
+        for path in paths:
+            expected = whole
+            for name in path.split("/"):
+                expected = expected.get(name) if isinstance(expected, dict) else None
+            assert repr(old(revision, path=path)) == repr(expected), (path, revision)
+    cluster.output("config_rollback", revision=revisions[0], path="app/a")
+    assert cluster.client.config_get("app/a") == {"b": {"c": 0}}

@@ -53,7 +53,7 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
 
 async fn config_get(run: Run) -> Result<Value, JobError> {
     let Args { path, revision, depth, .. } = Args::read(run.params());
-    let config = config_at_revision(&run, revision)?;
+    let config = path_at_revision(&run, &path, revision)?;
     let value = config.get(&path).map(|node| value_to_depth(node, depth));
     let mut value = value.ok_or_else(|| missing_path_error(&path, revision))?;
     Redactor::new(&run).redact(&path, &mut value);
@@ -74,13 +74,22 @@ fn value_to_depth(node: &TreeNode, depth: Option<u64>) -> Value {
 /// The current configuration, or the configuration at a retained revision. An older revision has
 /// hashes (commitments) in place of secrets.
 pub(crate) fn config_at_revision(run: &Run, revision: Option<u64>) -> Result<ConfigTree, JobError> {
+    path_at_revision(run, &ConfigPath::root(), revision)
+}
+
+/// As [`config_at_revision`], but the values outside `path` may be those of any revision.
+pub(crate) fn path_at_revision(
+    run: &Run,
+    path: &ConfigPath,
+    revision: Option<u64>,
+) -> Result<ConfigTree, JobError> {
     let newest = run.state().revision;
     match revision {
         Some(wanted) if wanted > newest => {
             let text = format!("there is no revision {wanted} yet; the newest is {newest}");
             Err(JobError::Failed(text))
         }
-        Some(wanted) if wanted != newest => run.history().config_at_revision(wanted),
+        Some(wanted) if wanted != newest => run.history().path_at_revision(path, wanted),
         _ => Ok(run.state().config.clone()),
     }
 }

@@ -157,7 +157,9 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
 
 async fn config_rollback(run: Run) -> Result<Value, JobError> {
     let Args { path: wanted, revision, secrets } = Args::read(run.params());
-    let old = super::config_get::config_at_revision(&run, revision)?;
+    // The rules of other sections look beyond the path.
+    let needed = if wanted.section() == "app" { wanted.clone() } else { ConfigPath::root() };
+    let old = super::config_get::path_at_revision(&run, &needed, revision)?;
     let revision = revision.unwrap_or_default();
     let mut skipped = Vec::new();
     let old = keep_unlocked_changes(&run, old, &mut skipped)?;
@@ -175,7 +177,7 @@ async fn config_rollback(run: Run) -> Result<Value, JobError> {
             continue;
         }
         let value = old.redacted_value(&at);
-        let mut sealed = restored_secrets::for_rollback(&run, &at, &old);
+        let mut sealed = restored_secrets::for_rollback(&run, &at, (revision, &old))?;
         if let Some(value) = value.as_ref().filter(|_| secrets) {
             restored_secrets::add_kept(&run, revision + 1, (&at, value), &mut sealed)?;
         }

@@ -1,6 +1,6 @@
 //! `config_undo`: reverts one revision, and keeps the later ones.
 
-use super::config_get::config_at_revision;
+use super::config_get::path_at_revision;
 use super::restored_secrets;
 use super::rollback_writes::{self, missing_rights_reason};
 use crate::configuration::rollback_rules;
@@ -107,8 +107,10 @@ fn outside_permit_message(revision: u64, record: &JobRecord) -> String {
 async fn config_undo(run: Run) -> Result<Value, JobError> {
     let args = Args::read(run.params());
     let revision = args.revision;
-    let after = config_at_revision(&run, Some(revision))?;
-    let Some(record) = run.history().record_of_revision(revision)? else {
+    let record = run.history().record_of_revision(revision)?;
+    let changed = record.as_ref().map_or("", |it| config::diff::common_ancestor(&it.change));
+    let after = path_at_revision(&run, &ConfigPath::from_unchecked(changed), Some(revision))?;
+    let Some(record) = record else {
         let text = format!("no job made revision {revision}, so nothing can be taken back");
         return Err(JobError::Failed(text));
     };

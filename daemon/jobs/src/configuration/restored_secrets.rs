@@ -42,7 +42,11 @@ fn at_old_paths(secrets: &SealedByPath, old: Vec<(ConfigPath, &str)>) -> SealedB
 }
 
 /// The secrets at or below `at` that a rollback to `old` can put back, by their paths in `old`.
-pub(super) fn for_rollback(run: &Run, at: &ConfigPath, old: &ConfigTree) -> SealedByPath {
+pub(super) fn for_rollback(
+    run: &Run,
+    at: &ConfigPath,
+    (revision, old): (u64, &ConfigTree),
+) -> Result<SealedByPath, JobError> {
     let mut present = present_at(run, at);
     let digests = BTreeSet::from_iter(present.values().filter_map(sealed_secret_digest));
     let value = old.redacted_value(at).unwrap_or_default();
@@ -52,10 +56,11 @@ pub(super) fn for_rollback(run: &Run, at: &ConfigPath, old: &ConfigTree) -> Seal
     // Only a moved secret needs the search of all of `app` for its copies.
     if has_moved_secret {
         let app = ConfigPath::root().child("app");
-        let values = old.redacted_value(&app).unwrap_or_default();
+        let all = super::config_get::path_at_revision(run, &app, Some(revision))?;
+        let values = all.redacted_value(&app).unwrap_or_default();
         present.extend(at_old_paths(&present, hidden_secrets(app, &values)));
     }
-    present
+    Ok(present)
 }
 
 /// The secrets that an undo can put back without the kept ones, by their old paths: those that the

@@ -235,7 +235,7 @@ pub struct CertificateCheck {
     pub names: Vec<String>,
     /// Whether to verify the chain against `ca` or the cluster's CA. `None` verifies it, but only
     /// warns if the issuer's certificate is missing.
-    pub verify: Option<bool>,
+    pub verify: bool,
     /// Whether to accept a certificate that does not cover all `names`.
     pub force: bool,
 }
@@ -458,6 +458,10 @@ pub trait History: Send + Sync {
     fn previous_successful_job(&self, job: &Seen) -> Result<Option<Seen>, JobError>;
     /// The configuration at a revision that is still retained.
     fn config_at_revision(&self, revision: u64) -> Result<ConfigTree, JobError>;
+    /// As [`History::config_at_revision`], but only the values at and below `path` need be old.
+    fn path_at_revision(&self, _path: &ConfigPath, revision: u64) -> Result<ConfigTree, JobError> {
+        self.config_at_revision(revision)
+    }
     /// Verifies the entire stored history against the hash chain.
     async fn verify_history(&self) -> Result<Value, JobError>;
     /// Makes a majority of the raft voters sign the newest hash of the job history's hash chain,

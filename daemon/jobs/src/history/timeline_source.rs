@@ -156,11 +156,12 @@ impl TimelineSource for JobHistoryTimelineSource<'_> {
         path: &str,
         revision: Option<u64>,
     ) -> Result<Option<String>, TimelineError> {
+        let path = ConfigPath::from_unchecked(path);
         let config = match revision {
-            Some(revision) => self.run.history().config_at_revision(revision)?,
+            Some(revision) => self.run.history().path_at_revision(&path, revision)?,
             None => self.state.config.clone(),
         };
-        let value = config.redacted_value(&ConfigPath::from_unchecked(path));
+        let value = config.redacted_value(&path);
         Ok(value.map(|value| rows::shown(&value)))
     }
 

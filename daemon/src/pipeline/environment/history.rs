@@ -3,7 +3,7 @@
 use super::DaemonJobEnvironment;
 use crate::background::health;
 use crate::engine::history_scan_permits::{FULL_SCAN, SCANS, run_blocking_with_permit};
-use crate::engine::{record_lookup, timeline_history_scan};
+use crate::engine::{old_values, record_lookup, timeline_history_scan};
 use crate::pipeline::node_command_dispatch::log_internal_error;
 use async_trait::async_trait;
 use serde_json::Value;
@@ -84,6 +84,13 @@ impl History for DaemonJobEnvironment {
         // A restore or recovery makes the revision numbers jump ahead. If the loop stepped past
         // `revision`, that number was skipped and never existed.
         if at == revision { Ok(tree) } else { Err(unknown()) }
+    }
+
+    fn path_at_revision(&self, path: &ConfigPath, revision: u64) -> Result<ConfigTree, JobError> {
+        match old_values::revert_changes_of_path(&self.engine, path, revision)? {
+            Some(tree) => Ok(tree),
+            None => self.config_at_revision(revision),
+        }
     }
 
     async fn verify_history(&self) -> Result<Value, JobError> {
