@@ -133,7 +133,7 @@ fn a_certificate_that_would_lock_clients_out_is_refused() {
     }
     assert_eq!(node.connect().shown, shown, "the former one is served");
     assert_eq!(node.output("cluster_info", json!({}))["revision"], 1);
-    let end = node.exec("cert_update", json!({"cert": cert, "key": key, "verify_cert": true}));
+    let end = node.exec("cert_update", json!({"cert": cert, "key": key}));
     assert_eq!(end["result_name"], "FAILED", "{end}");
     let text = end["result_desc"].as_str().expect("a text");
     assert!(text.contains("issued by CN=authority of a test") && text.contains("fullchain"));
@@ -146,7 +146,7 @@ fn a_certificate_that_would_lock_clients_out_is_refused() {
 }
 
 #[test]
-fn a_certificate_without_its_ca_is_accepted_but_reported_as_a_problem() {
+fn a_certificate_accepted_without_its_ca_is_reported_as_a_problem() {
     let node = TestNode::start(Options::default());
     let authority = Authority::new();
     let (cert, key) = authority.for_node(&node);
@@ -165,7 +165,7 @@ fn a_certificate_without_its_ca_is_accepted_but_reported_as_a_problem() {
         end["result_warnings"].to_string()
     };
     let issuer = "issued by CN=authority of a test";
-    assert!(update(json!({"cert": cert, "key": key})).contains(issuer));
+    assert!(update(json!({"cert": cert, "key": key, "verify_cert": false})).contains(issuer));
     assert!(problems().contains(issuer), "{}", problems());
     assert!(!update(json!({"cert": cert, "key": key, "ca": authority.pem})).contains(issuer));
     assert!(!problems().contains(issuer), "{}", problems());

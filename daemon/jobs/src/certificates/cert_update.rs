@@ -19,8 +19,8 @@ params! { struct Args<'a> {
     /// the CA certificate that the chain leads to, in PEM format; the present one stays for client
     /// certificates unless you give null
     ca: Option<&'a str> = optional(Text).resettable();
-    /// true refuses a certificate whose issuer is missing, and false skips the chain check
-    verify_cert: Option<bool> = optional(Bool);
+    /// whether the chain must verify (default: true)
+    verify_cert: bool = optional(Bool), default true;
     /// accept the certificate even if it does not cover every node's address (default: false)
     force: bool = optional(Bool);
 }}

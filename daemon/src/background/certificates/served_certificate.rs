@@ -282,7 +282,7 @@ pub fn validate_certificate(
         JobError::Failed(match error {
             CertError::Issuer { .. } => format!(
                 "{text}; put the whole chain into `cert` (fullchain.pem), or its CA certificate \
-                    into `ca`; without `verify_cert` it is accepted, with a warning"
+                    into `ca`; `verify_cert: false` accepts it as it is"
             ),
             _ => text,
         })
@@ -292,7 +292,7 @@ pub fn validate_certificate(
     let check =
         |anchor| cert_parsing::check_server_certificate(&key, &chain, anchor, names, force, now);
     let anchor = match (offer.verify, &offer.ca) {
-        (Some(false), _) => TrustAnchorPolicy::Unchecked,
+        (false, _) => TrustAnchorPolicy::Unchecked,
         (_, Some(ca)) => TrustAnchorPolicy::Authority(ca),
         (_, None) => TrustAnchorPolicy::Last,
     };
@@ -300,9 +300,7 @@ pub fn validate_certificate(
     let of_own = own_ca.as_deref().map(|ca| check(TrustAnchorPolicy::Authority(ca)));
     let is_own = matches!(of_own, Some(Ok(_)));
     let summary = match check(anchor) {
-        Err(CertError::Issuer { .. }) if is_own || offer.verify.is_none() => {
-            check(TrustAnchorPolicy::Unchecked)
-        }
+        Err(CertError::Issuer { .. }) if is_own => check(TrustAnchorPolicy::Unchecked),
         checked => checked,
     };
     let summary = summary.map_err(refused)?;
