@@ -87,15 +87,17 @@ def test_other_files_are_skipped_in_silence(pipeline):
 
 
 @pytest.mark.parametrize("text", UNFILLED, ids=["empty", "null", "placeholder", "sops"])
-def test_a_secret_that_was_not_filled_in_gets_a_warning(pipeline, secrets, text):
+def test_a_secret_that_was_not_filled_in_is_refused(pipeline, secrets, text):
     definition = {name: every_section()[name] for name in ("schemas", "values", "credentials")}
     good = {name: secrets[name] for name in ("web", "bmc")}
     assert warnings(pipeline.apply(definition, secrets=good)) == ""
-    said = pipeline.diff(secrets=f"web: {text}", status=DIFFERS if text else 0)
-    assert "app/web" in warnings(said) and "credentials/bmc" not in said
-    assert "app/web" in warnings(pipeline.apply(secrets=f"web: {text}"))
-    if text != '""':
-        assert "credentials/bmc" in warnings(pipeline.apply(secrets=f"bmc: {text}"))
+    with pipeline.leaves_no_record():
+        for call in (pipeline.diff, pipeline.apply):
+            for name, entry in {"web": "app/web", "bmc": "credentials/bmc"}.items():
+                said = call(secrets=f"{name}: {text}", status=2)
+                assert entry in said and "leave its name out" in said and MARKER not in said
+    with pipeline.changes_nothing():
+        pipeline.apply(secrets=f"unused: {text}")
 
 
 def test_an_empty_member_of_a_secret_gets_the_warning(pipeline):

@@ -50,7 +50,7 @@ impl<'a> Apply<'a> {
             team::check_schemas(&self.run.state(), self.definition)?;
         }
         self.warn_of_unused_secrets();
-        self.warn_of_doubtful_secrets();
+        self.warn_of_empty_members();
         // The nested jobs read a staged State, whose revisions no other job can know.
         let sections = self.definition.sections.keys().map(|it| it.name());
         for section in sections.chain(["groups", "schemas", DEFINITIONS]) {
@@ -111,13 +111,17 @@ impl<'a> Apply<'a> {
         }
     }
 
-    fn warn_of_doubtful_secrets(&self) {
+    fn warn_of_empty_members(&self) {
         let Some(given) = self.definition.secrets else { return };
         for entry in self.definition.all_entries() {
             for name in secrets::references(entry.fields).into_values() {
-                if let Some(doubt) = given.get(name).and_then(secrets::doubt) {
+                let members = given.get(name).and_then(Value::as_object);
+                if members.is_some_and(|all| all.values().any(|it| it == "")) {
                     let name = tiebeam_proto::error::shown(name);
-                    self.run.warn(format!("{}: the secret {name:?} {doubt}", entry.label()));
+                    self.run.warn(format!(
+                        "{}: the secret {name:?} has an empty member",
+                        entry.label()
+                    ));
                 }
             }
         }
@@ -129,7 +133,7 @@ impl<'a> Apply<'a> {
     }
 
     pub fn given_secret(&self, name: &str) -> Option<&'a Value> {
-        self.definition.secrets?.get(name).filter(|secret| !secret.is_null())
+        self.definition.secrets?.get(name)
     }
 
     /// Fails, unless this is a diff.

@@ -53,19 +53,18 @@ pub(super) fn is_stored(run: &Run, sealed: &Value, plain: &Value) -> bool {
     sealed_ciphertext(sealed).is_some_and(|it| run.secrets().is_ciphertext_of(it, plain))
 }
 
-/// Says why a given secret looks like the mistake of a pipeline.
-pub(super) fn doubt(secret: &Value) -> Option<&'static str> {
+/// Says why a given secret is the mistake of a pipeline. A member of a map may be empty.
+fn unfilled(secret: &Value, is_member: bool) -> Option<&'static str> {
     if let Some(members) = secret.as_object() {
-        return members.values().filter(|it| !it.is_null()).find_map(doubt);
+        return members.values().find_map(|it| unfilled(it, true));
     }
     match secret.as_str().map(str::trim) {
-        None if secret.is_null() => Some("has no value, so it counts as not given"),
-        Some("") => Some("is empty; is a variable not set?"),
         Some(text) if text.starts_with("{<") && text.ends_with('}') => {
-            Some("is stored as it is written, because `{< FILE}` reads no file here")
+            Some("is `{< FILE}`, which reads no file here")
         }
-        Some(text) if text.starts_with("ENC[") => {
-            Some("looks encrypted by sops, and is stored as it is written")
+        Some(text) if text.starts_with("ENC[") => Some("is still encrypted by sops"),
+        text if !is_member && (secret.is_null() || text == Some("")) => {
+            Some("is empty; is a variable not set?")
         }
         _ => None,
     }
@@ -163,6 +162,13 @@ pub(super) fn check_places(
     if let Some((at, _)) = found.iter().find(is_misplaced) {
         return Err(problem(format!("{} is no secret, so it cannot have `{KEY}`", field(at)))
             .hint("a schema marks a value as a secret with `secret: true`"));
+    }
+    for name in found.values() {
+        if let Some(why) = definition.secrets.and_then(|given| unfilled(given.get(*name)?, false)) {
+            let name = tiebeam_proto::error::shown(name);
+            return Err(problem(format!("the secret {name:?} {why}"))
+                .hint("give the secret itself, or leave its name out to keep the stored one"));
+        }
     }
     let in_clear = replace(entry.fields, |_, _| Value::Null);
     if entry.section != Section::Schemas && has_stray_key(&in_clear) {
