@@ -66,8 +66,7 @@ fn invalid(message: impl Into<String>) -> Error {
 
 impl ClientBuilder {
     /// Finds the cluster and the login as the command line does: by the `TIEBEAM_*` variables, the
-    /// login of `tiebeam login`, or the local node's socket. If the socket ignores a login of the
-    /// variables, this warns on standard error.
+    /// login of `tiebeam login`, or the local node's socket.
     ///
     /// # Errors
     /// [`Error::NoAddress`] if none of them is there, or a source cannot be read.
@@ -141,9 +140,14 @@ impl ClientConnectionSettingSources {
         // Use an explicitly named socket even if it does not exist yet, because its node may still
         // be starting.
         let named = variables.get("SOCKET").map(PathBuf::from);
+        // The stored login may be that of production, and the socket that of a trial copy.
+        let prefers_socket = named.as_ref().is_some_and(|path| path.exists())
+            && selected_cluster_name(options).is_none()
+            && urls_from_flag_or_env(options, &variables).is_empty();
         let socket =
             named.or_else(|| Some(PathBuf::from(DEFAULT_SOCKET)).filter(|path| path.exists()));
         let mut file = client_file_path(options)?
+            .filter(|_| !prefers_socket)
             .map_or(Ok(ClientConfigFile::default()), |path| read_client_file(&path))?;
         // Fail if the user selected a cluster by name but no address is saved for that name. A
         // mistyped name would otherwise send the command to the cluster that the environment

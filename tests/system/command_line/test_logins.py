@@ -94,13 +94,15 @@ def test_who_asks_for_the_history_of_a_user_by_user_is_told_of_by(sites, shell, 
     assert "config_set" not in shell("history --by bob --name config_set")
 
 
-def test_python_takes_the_variables_then_the_login_then_the_socket(sites, shell, monkeypatch):
+def test_the_variables_win_over_the_login_also_for_a_socket(sites, shell, monkeypatch):
     if os.geteuid():
         lacking("root, whom the socket lets in")
-    monkeypatch.setenv("TIEBEAM_SOCKET", str(sites["lab"].nodes[0].socket))
-    assert found_by_python() == "lab"
     shell(login(sites["prod"]))
-    assert found_by_python() == "prod"
+    assert (found_by_python(), shell(WHERE).strip()) == ("prod", "prod")
+    socket = str(sites["lab"].nodes[0].socket)
+    with monkeypatch.context() as trial:
+        trial.setenv("TIEBEAM_SOCKET", socket)
+        assert (found_by_python(), shell(WHERE, TIEBEAM_SOCKET=socket).strip()) == ("lab", "lab")
     for name, value in sites["lab"].cli_environment().items():
         if "HOME" not in name:
             monkeypatch.setenv(name, value)

@@ -22,12 +22,14 @@ def find_cluster(environ: Mapping[str, str]) -> tuple[dict[str, Any], str | None
     """
     if environ.get("TIEBEAM_URL") or environ.get("TIEBEAM_DEV"):
         return _from_variables(environ), None
-    cluster, saved = environ.get("TIEBEAM_CLUSTER"), _saved_login(environ)
+    cluster, named = environ.get("TIEBEAM_CLUSTER"), environ.get("TIEBEAM_SOCKET")
+    # The stored login may be that of production, and the socket that of a trial copy.
+    saved = {} if named and Path(named).exists() and not cluster else _saved_login(environ)
     if saved.get("url"):
         return _arguments(_with_overrides(saved, environ)), None
     if cluster:
         raise ValueError(f"there is no login for the cluster {cluster}")
-    socket = environ.get("TIEBEAM_SOCKET") or SOCKET
+    socket = named or SOCKET
     if not Path(socket).exists():
         raise ValueError("no cluster is named: give `urls`, set TIEBEAM_URL, or run tiebeam login")
     if ignored := [name for name in _LOGIN_VARIABLES if environ.get(name)]:
