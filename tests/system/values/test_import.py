@@ -215,8 +215,15 @@ def test_a_damaged_export_gets_the_error_of_its_own_reader(load):
     assert "trailing comma at line 2" in load("kv.json", text, status=2)
 
 
-def test_merging_the_documents_of_properties_gets_a_warning(load):
-    assert "line 2 begins another document" in load("shop.properties", "a=1\n#---\nb=2\n")
+def test_the_profiles_of_spring_and_keys_without_values_are_refused(cluster, load, path):
+    for condition in ("spring.profiles", "spring.config.activate.on-profile"):
+        text = f"host=dev\n#---\n{condition}=prod\nhost=prod\n"
+        assert "split it at `#---`" in load("shop.properties", text, "--yes", status=2)
+    keys = '{"header": {"cluster_id": 1}, "kvs": [{"key": "YQ=="}]}'
+    assert "--keys-only" in load("kv.json", keys, "--yes", status=2)
+    assert_absent(cluster, path)
+    load("shop.properties", "a=1\n#---\nspring.profiles.active=x\n", "--yes")
+    assert_stored(cluster, path, {"a": "1", "spring.profiles.active": "x"})
 
 
 def test_one_of_several_documents_is_imported(cluster, load, path):

@@ -113,8 +113,8 @@ pub(super) fn etcd(text: &str, skipped: &[String]) -> Result<Settings, String> {
     }
     let mut settings = collect(&entries, skipped, "these keys lose their leases, and never expire");
     settings.refused.extend(refused);
-    if entries.iter().all(|entry| entry.value.is_none()) {
-        settings.warnings.push("all values are empty, as in an export with --keys-only".to_owned());
+    if !entries.is_empty() && entries.iter().all(|entry| entry.value.is_none()) {
+        return Err("the export has no values: repeat it without --keys-only".to_owned());
     }
     Ok(settings)
 }

@@ -51,16 +51,12 @@ pub(super) fn read(text: &str) -> Result<Settings, String> {
     let mut settings = Settings::default();
     let mut joined = String::new();
     let mut first = 0;
+    let mut has_documents = false;
     // The added empty line ends an entry whose last line has a backslash.
     for (index, line) in text.split('\n').chain([""]).enumerate() {
         let line = line.trim_start_matches(BLANKS);
         if joined.is_empty() {
-            if ["#---", "!---"].contains(&line.trim_end()) {
-                settings.warnings.push(format!(
-                    "line {} begins another document for Spring, but all are merged here",
-                    index + 1
-                ));
-            }
+            has_documents |= ["#---", "!---"].contains(&line.trim_end());
             if line.is_empty() || line.starts_with(['#', '!']) {
                 continue;
             }
@@ -75,5 +71,14 @@ pub(super) fn read(text: &str) -> Result<Settings, String> {
         settings.assign(first, key, value.into());
         joined.clear();
     }
-    Ok(settings)
+    // Spring merges documents in their order too, unless they have a condition.
+    let is_condition =
+        |key: &&String| *key == "spring.profiles" || key.starts_with("spring.config.activate.");
+    match settings.values.keys().find(is_condition).filter(|_| has_documents) {
+        None => Ok(settings),
+        Some(key) => Err(format!(
+            "it has documents that depend on {key}: split it at `#---`, and import each profile \
+             into a path of its own"
+        )),
+    }
 }
