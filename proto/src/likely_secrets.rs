@@ -82,7 +82,8 @@ fn is_literal(text: &str) -> bool {
     !text.is_empty() && name.is_none_or(|name| name.contains(':'))
 }
 
-fn is_url_with_password(text: &str) -> bool {
+/// Whether a text has a URL with a password.
+pub fn is_url_with_password(text: &str) -> bool {
     let is_end = |letter: char| letter == '/' || letter.is_whitespace();
     let authority = text.split_once("://").and_then(|(_, rest)| rest.split(is_end).next());
     // Go's MySQL driver has no scheme.

@@ -9,7 +9,9 @@ use crate::{CommandRequest, Job, JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::job::declaration::{Declaration, Params, Redaction, batch_count};
+use tiebeam_core::{State, schedules};
 use tiebeam_proto::RpcError;
+use tiebeam_proto::likely_secrets::{has_private_key, is_url_with_password};
 use tiebeam_proto::record::CommandRecord;
 
 params! { struct Args<'a> {
@@ -62,6 +64,7 @@ pub(crate) static JOB: Job = Job {
         ],
         commands_s: |state, params| batch_count(state, params) * Args::read(params).timeout_s,
         precheck: check_params,
+        state_check: |state, _, params| refuse_secret_words(state, params),
         targets: crate::shared::node_selector::unsuspended_node_targets,
         ..Declaration::ACT
     },
@@ -84,6 +87,20 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
         return Err(invalid_param("env", text).hint("LD_… would run other code than exec.allow"));
     }
     batch_limits::check_batch_params(params)
+}
+
+/// The words of a stored schedule are in the history already, and its runs must go on.
+fn refuse_secret_words(state: &State, params: &Params) -> Result<(), RpcError> {
+    let argv = Args::read(params).argv;
+    let is_scheduled = || {
+        let mut stored = state.config.children(&[schedules::SECTION]);
+        stored.any(|(_, it)| it.to_redacted_value()["params"].get("argv") == params.get("argv"))
+    };
+    if argv.iter().any(|it| is_url_with_password(it) || has_private_key(it)) && !is_scheduled() {
+        let why = "`argv` has a password or a private key, and the history would keep it in clear";
+        return Err(invalid_param("argv", why).hint("give the secret in `stdin` or `env`"));
+    }
+    Ok(())
 }
 
 fn is_allowed_env_name(name: &str) -> bool {
@@ -130,4 +147,30 @@ async fn command_run(run: Run) -> Result<Value, JobError> {
     };
     run_in_batches(&run, &nodes, BatchLimits::of(&run, Work::Command, nodes.len(), None), each)
         .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+    use tiebeam_core::{ConfigPath, fixture};
+
+    #[test]
+    fn a_password_in_argv_is_refused_unless_a_schedule_has_it() {
+        let call = |word: &str| json!({"argv": ["/usr/bin/psql", word]});
+        let mut state = fixture::single_node_state();
+        let schedule = json!({"params": call("postgresql://app:old@db")});
+        let at = ConfigPath::from_unchecked("schedules/nightly");
+        state.config = state.config.set(&at, &schedule, 1).unwrap();
+        for (word, passes) in [
+            ("postgresql://app:new@db", false),
+            ("-----BEGIN PRIVATE KEY-----", false),
+            ("postgresql://app@db:5432/shop", true),
+            ("postgresql://app:${PASSWORD}@db", true),
+            ("postgresql://app:old@db", true),
+        ] {
+            let checked = refuse_secret_words(&state, call(word).as_object().unwrap());
+            assert_eq!(checked.is_ok(), passes, "{word}");
+        }
+    }
 }
