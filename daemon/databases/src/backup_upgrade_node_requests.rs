@@ -144,6 +144,9 @@ pub struct PgUpgradeCheckResult {
     /// The reason why the node's pgBackRest could not back the new version up.
     #[serde(default)]
     pub backup_obstacle: Option<String>,
+    /// What the upgrade would do to each subscription, with the steps that keep its rows.
+    #[serde(default)]
+    pub subscriptions: Vec<String>,
     #[serde(default)]
     pub warnings: Vec<String>,
 }

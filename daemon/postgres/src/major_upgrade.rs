@@ -62,6 +62,7 @@ impl<'a> PostgresMajorUpgrade<'a> {
                 last_line,
                 is_upgraded: true,
                 backup_obstacle: None,
+                subscriptions: Vec::new(),
                 warnings: Vec::new(),
             });
         }
@@ -73,13 +74,15 @@ impl<'a> PostgresMajorUpgrade<'a> {
         let config = self.write_server_config(scratch.path())?;
         let data = self.root.join("data");
         let old = &self.old_programs;
-        let mut warnings = upgrade_catalogs::subscription_warnings(old, &data, &config);
-        warnings.extend(upgrade_catalogs::predefined_role_warning(old, &data, &config));
+        let subscriptions = upgrade_catalogs::subscription_warnings(old, &data, &config);
+        let warnings =
+            Vec::from_iter(upgrade_catalogs::predefined_role_warning(old, &data, &config));
         Ok(PgUpgradeCheckResult {
             needed_bytes,
             last_line,
             is_upgraded: false,
             backup_obstacle,
+            subscriptions,
             warnings,
         })
     }

@@ -140,8 +140,11 @@ def test_an_upgrade_from_15_names_a_subscription_and_leaves_admin_its_roles(publ
     upgrade = {"db_name": "shop", "version": NEWEST}
     results = [site.cluster.client.exec("db_configure", upgrade, dry_run=True)]
     shop.exec("db_stop").check()
-    results.append(site.cluster.result(site.cluster.start("db_configure", upgrade), 300).check())
     refresh = "REFRESH PUBLICATION WITH (copy_data = false)"
+    declined = site.cluster.result(site.cluster.start("db_configure", upgrade), 300)
+    assert declined.name == "DECLINED" and refresh in declined.description
+    upgrade["force"] = True
+    results.append(site.cluster.result(site.cluster.start("db_configure", upgrade), 300).check())
     for result in results:
         [warning] = [text for text in result.warnings if "subscription inflow" in text]
         assert refresh in warning and SOURCE_PASSWORD not in warning

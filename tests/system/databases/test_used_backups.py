@@ -125,6 +125,7 @@ def test_a_damaged_backup_warns_and_the_last_good_one_stays_with_its_wal(single)
     database.wait_for_problem(f"wrong checksum in {path}")
     listed = [(backup["id"] == good, backup["error"]) for backup in database.backups()]
     assert listed == [(True, False), (False, True), (False, True)]
+    assert "wrong checksums" in database.refusal("db_backups_delete", backup_list=[good])
 
     database.pause_backups()
     restore(database, time="latest").check()

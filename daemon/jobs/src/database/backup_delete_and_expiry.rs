@@ -123,8 +123,9 @@ fn check_backups_deletable(
         return Err(JobError::Declined(why.to_owned()));
     }
     let is_good = |one: &&DatabaseBackupCatalogEntry| one.confirmed_us.is_some() && !one.has_error;
-    if is_in_use && !kept.iter().any(is_good) {
-        run.warn("the archive has only backups with wrong checksums left");
+    if is_in_use && chosen.values().any(is_good) && !kept.iter().any(is_good) {
+        let why = "only backups with wrong checksums would be left: make a good one first";
+        return Err(JobError::Declined(why.to_owned()));
     }
     Ok(())
 }

@@ -47,6 +47,8 @@ params! { struct Args<'a> {
     restart: bool = optional(Bool);
     /// a newer major version of PostgreSQL; the database must be stopped
     version: Option<&'a str> = optional(IntOrLine);
+    /// with `version`: upgrade although that disables subscriptions (default: false)
+    force: bool = optional(Bool);
     timeout: Option<i64> = TIMEOUT;
     access: Option<Strings<'a>> = access::Args::access;
     monitoring: Option<bool> = access::Args::monitoring;

@@ -19,7 +19,8 @@ use tiebeam_proto::RpcError;
 /// The version to upgrade to, if the job has one.
 pub(super) fn version_param(params: &Params) -> Result<Option<u32>, RpcError> {
     let Some(text) = db_configure::Args::read(params).version else { return Ok(None) };
-    let is_beside = |name: &&String| !["db_name", "version", "timeout"].contains(&name.as_str());
+    let is_beside =
+        |name: &&String| !["db_name", "version", "timeout", "force"].contains(&name.as_str());
     if let Some(other) = params.keys().find(is_beside) {
         return Err(RpcError::invalid("version", format!("change `{other}` by a call of its own")));
     }
@@ -76,7 +77,12 @@ async fn plan_upgrade(
 ) -> Result<(DatabaseSeedNode, PgUpgradeCheckResult), JobError> {
     let health = database_lookup::ensure_initialized_and_not_held(database).await?;
     database_lookup::ensure_stopped(&health, "a new `version`")?;
-    run_upgrade_prechecks(database.run, &health, version).await
+    let (seed, checked) = run_upgrade_prechecks(database.run, &health, version).await?;
+    if !checked.subscriptions.is_empty() && !db_configure::Args::read(database.run.params()).force {
+        let steps = checked.subscriptions.join(". ");
+        return Err(JobError::Declined(format!("{steps}. Give `force` to upgrade now")));
+    }
+    Ok((seed, checked))
 }
 
 pub(super) async fn upgrade(
@@ -100,7 +106,7 @@ pub(super) async fn upgrade(
     if run.is_action_dry_run() {
         let health = database_lookup::ensure_initialized_and_not_held(database).await?;
         let (_, checked) = run_upgrade_prechecks(run, &health, version).await?;
-        checked.warnings.iter().for_each(|text| run.warn(text));
+        checked.subscriptions.iter().chain(&checked.warnings).for_each(|text| run.warn(text));
         return Ok(json!({
             "from": old,
             "to": version,
@@ -111,7 +117,7 @@ pub(super) async fn upgrade(
     run.acquire_lock(PathLock::write(directories_lock_path(&database.name))).await?;
     let (seed, checked) =
         run.memoize_across_reruns("upgrade", plan_upgrade(database, version)).await?;
-    checked.warnings.iter().for_each(|text| run.warn(text));
+    checked.subscriptions.iter().chain(&checked.warnings).for_each(|text| run.warn(text));
     if checked.is_upgraded {
         data_directory_replacement::set_postgres_version(database, version).await?;
         return Ok(done);
