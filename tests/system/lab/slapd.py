@@ -66,6 +66,7 @@ class Slapd:
             "bind_dn": READER,
             "password": self.password,
             "authority": (self.folder / "authority.pem").read_text(),
+            **dict.fromkeys(["filter", "user_attribute", "recheck_s"]),
             "groups": {"exaadm": [group_dn("ops")], "exausers": [group_dn("staff")]},
         } | more
 

@@ -157,14 +157,13 @@ def test_removing_the_directory_during_a_suspension_is_for_good(cluster, directo
 
 @pytest.mark.parametrize(
     "mistake",
-    [{"filter": "(uid=%s)"}, pytest.param(MISTYPED, marks=pytest.mark.long)],
+    [{"filter": "(uid=nobody)"}, pytest.param(MISTYPED, marks=pytest.mark.long)],
     ids=["filter", "group"],
 )
 def test_the_check_after_new_settings_only_reports(cluster, directory, mistake):
     name, token, work = administrator(cluster, directory)
     logged = len(cluster.master().log())
-    changed = cluster.exec("user_ldap_set", directory.settings(**mistake)).check()
-    assert ("%s" in str(changed.warnings)) == ("filter" in mistake)
+    cluster.output("user_ldap_set", directory.settings(**mistake))
     assert name in str(cluster.exec("user_ldap_test").warnings)
     count = "2 of the users" if "filter" in mistake else "1 of the users"
     wait_for("the problem", lambda: count in problems(cluster, cluster.master()))

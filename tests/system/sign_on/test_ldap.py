@@ -276,7 +276,7 @@ def test_no_job_removes_a_mapped_group(cluster, slapd, job):
 
 @pytest.mark.parametrize(
     "mistake",
-    [{"filter": "(nonsense)"}, {"filter": "(uid=%s)"}, {"user_attribute": "iud"}],
+    [{"filter": "(nonsense)"}, {"filter": "(uid=nobody)"}, {"user_attribute": "iud"}],
     ids=str,
 )
 def test_settings_that_admit_nobody_do_not_pass_the_test_silently(cluster, slapd, mistake):
@@ -285,6 +285,19 @@ def test_settings_that_admit_nobody_do_not_pass_the_test_silently(cluster, slapd
     cluster.output("user_ldap_set", slapd.settings(**mistake))
     tested = cluster.exec("user_ldap_test")
     assert f"`{next(iter(mistake))}`" in f"{tested.description} {tested.warnings}"
+
+
+def test_a_filter_stays_until_it_is_reset_and_takes_no_placeholder(cluster, slapd):
+    def stored_after(**settings):
+        cluster.output("user_ldap_set", settings)
+        return cluster.client.config_get("sign_on/ldap").get("filter")
+
+    required = {name: value for name, value in slapd.settings().items() if value is not None}
+    with pytest.raises(tiebeam.RpcError, match="placeholder"):
+        stored_after(**required, filter="(uid=%s)")
+    assert stored_after(**required, filter="(cn=*)") == stored_after(**required) == "(cn=*)"
+    assert stored_after(**required | {"base": "dc=other"}) is None
+    assert stored_after(**required, filter="(cn=*)") and not stored_after(**required, filter=None)
 
 
 def test_an_api_token_cannot_bring_its_own_directory(cluster, slapd):

@@ -32,7 +32,8 @@ const AUTHORITY: Param = Param::optional(
     "authority",
     ParamType::Text,
     "the server's CA certificate, in PEM format (default: the system's CA certificates)",
-);
+)
+.resettable();
 
 const BASE: Declaration = Declaration {
     group: "users",
@@ -55,12 +56,12 @@ params! { struct LdapArgs<'a> {
     password: &'a str = mandatory(Line).with_secrecy(Redaction::Password);
     groups: Option<&'a Params> = GROUPS;
     /// the attribute that has the login name. Active Directory's is sAMAccountName (default: uid)
-    user_attribute: &'a str = optional(Line), default "uid";
+    user_attribute: &'a str = optional(Line).resettable(), default "uid";
     /// a filter that people must also match, such as (objectClass=person)
-    filter: Option<&'a str> = optional(Line);
+    filter: Option<&'a str> = optional(Line).resettable();
     authority: Option<&'a str> = AUTHORITY;
     /// seconds between two checks for people who have left (default: 300)
-    recheck_s: u64 = optional(Int).with_range(5, 86_400), default 300;
+    recheck_s: u64 = optional(Int).with_range(5, 86_400).resettable(), default 300;
     release: Strings<'a> = release::SharedArgs::release;
 }}
 
@@ -68,7 +69,8 @@ pub(crate) static LDAP_SET: Job = Job {
     declaration: Declaration {
         name: "user_ldap_set",
         summary: "Let people log in with the password of an LDAP directory",
-        description: "Replaces all settings, and contacts no server: `user_ldap_test` does that. \
+        description: "Contacts no server: `user_ldap_test` does that. While `base` is the same, \
+            an optional setting that you do not give stays, and null resets it. \
             The external groups are DNs. Somebody in none of them cannot log in.",
         params: LdapArgs::PARAMS,
         examples: &[r#"{"urls": ["ldaps://dc1.example.org"], "base": "dc=example,dc=org",
@@ -83,11 +85,6 @@ pub(crate) static LDAP_SET: Job = Job {
     run: |run| {
         Box::pin(async move {
             let settings = ldap_settings(&run.state(), run.params())?;
-            let has_placeholder =
-                |it: &String| ["%s", "%u", "{0}", "{{"].iter().any(|sign| it.contains(sign));
-            if settings.filter.as_ref().is_some_and(has_placeholder) {
-                run.warn("`filter` takes no placeholder such as %s: `user_attribute` has the name");
-            }
             let secret = ("password", LdapArgs::read(run.params()).password);
             store(&run, Source::Ldap, json!(settings), secret).and(Ok(Value::Null))
         })
@@ -138,12 +135,12 @@ params! { struct OidcArgs<'a> {
     client_secret: &'a str = mandatory(Line).with_secrecy(Redaction::Password);
     groups: Option<&'a Params> = GROUPS;
     /// the scopes to ask for. openid is always among them (default: [openid, profile])
-    scopes: Option<Strings<'a>> = optional(Lines);
+    scopes: Option<Strings<'a>> = optional(Lines).resettable();
     /// the claim that has the user's name (default: preferred_username)
-    name_claim: &'a str = optional(Line), default "preferred_username";
+    name_claim: &'a str = optional(Line).resettable(), default "preferred_username";
     /// the claim that has the groups, or a JSON pointer such as /realm_access/roles (default:
     /// groups)
-    groups_claim: &'a str = optional(Line), default "groups";
+    groups_claim: &'a str = optional(Line).resettable(), default "groups";
     authority: Option<&'a str> = AUTHORITY;
     release: Strings<'a> = release::SharedArgs::release;
 }}
@@ -152,7 +149,8 @@ pub(crate) static OIDC_SET: Job = Job {
     declaration: Declaration {
         name: "user_oidc_set",
         summary: "Let people log in through an OpenID Connect provider",
-        description: "Replaces all settings, and contacts no server. Returns `{redirect_uris}`, \
+        description: "Contacts no server. While `issuer` is the same, an optional setting that you \
+            do not give stays, and null resets it. Returns `{redirect_uris}`, \
             which you register at the provider. Somebody in none of the external groups cannot \
             log in.",
         params: OidcArgs::PARAMS,
@@ -230,8 +228,16 @@ fn is_one_filter(text: &str) -> bool {
     text.starts_with('(') && depths.position(|depth| depth == 0) == Some(text.len() - 1)
 }
 
+/// The call, with the stored settings that it lacks if `identity` still names the same directory.
+fn with_kept_settings(state: &State, source: Source, identity: &str, params: &Params) -> Params {
+    let stored = state.config.redacted_value(&path(&[SECTION, source.name()]));
+    let stored = stored.filter(|it| it.get(identity) == params.get(identity));
+    crate::framework::params::with_kept_fields(params, stored.unwrap_or_default())
+}
+
 fn ldap_settings(state: &State, params: &Params) -> Result<LdapSettings, RpcError> {
-    let args = LdapArgs::read(params);
+    let params = with_kept_settings(state, Source::Ldap, LdapArgs::base.name, params);
+    let args = LdapArgs::read(&params);
     let urls = args.urls.to_vec();
     require((1..=SERVERS_MAX).contains(&urls.len()), "urls", "give 1 to 8 servers")?;
     let form = "give ldaps://HOST[:PORT] or ldap://HOST[:PORT], with a name or an IPv4 address";
@@ -246,6 +252,9 @@ fn ldap_settings(state: &State, params: &Params) -> Result<LdapSettings, RpcErro
     let form = "give one filter in parentheses, such as (objectClass=person)";
     require(args.filter.is_none_or(is_one_filter), "filter", form)?;
     require(!args.filter.is_some_and(is_filter_too_deep), "filter", DEEP_FILTER)?;
+    let has_placeholder = |it: &str| ["%s", "%u", "{0}", "{{"].iter().any(|sign| it.contains(sign));
+    let form = "leave out the placeholder: `user_attribute` matches the login name";
+    require(!args.filter.is_some_and(has_placeholder), "filter", form)?;
     let groups = group_map(state, args.groups)?;
     // A YAML list splits an unquoted DN at its commas.
     let are_dns = groups.0.values().flatten().all(|dn| dn.contains('=') && dn.contains(','));
@@ -263,7 +272,8 @@ fn ldap_settings(state: &State, params: &Params) -> Result<LdapSettings, RpcErro
 }
 
 fn oidc_settings(state: &State, params: &Params) -> Result<OidcSettings, RpcError> {
-    let args = OidcArgs::read(params);
+    let params = with_kept_settings(state, Source::Oidc, OidcArgs::issuer.name, params);
+    let args = OidcArgs::read(&params);
     let host = args.issuer.strip_prefix("https://").and_then(|rest| rest.split('/').next());
     let is_issuer = host.is_some_and(|host| ValidatedNetworkAddress::parse(host).is_ok())
         && !args.issuer.contains(['?', '#', ' ']);

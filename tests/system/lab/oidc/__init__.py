@@ -34,6 +34,7 @@ def new_verifier():
 def settings(issuer, folder, /, **more):
     """The parameters of `user_oidc_set`."""
     client = {"client_id": "tiebeam", "client_secret": CLIENT_SECRET, "groups": GROUPS}
+    client |= dict.fromkeys(["scopes", "name_claim", "groups_claim"])
     return client | {"issuer": issuer, "authority": (folder / "authority.pem").read_text()} | more
 
 
