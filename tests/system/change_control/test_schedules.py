@@ -132,9 +132,11 @@ def test_a_step_of_hours_follows_the_local_clock(cluster, day, hours):
 
 def test_patterns_of_other_schedulers(make_cluster):
     cluster = make_cluster()
+    quartz = cluster.exec("schedule_add", name="s", cron="0 0 12 ? * 2-6", job="node_list")
+    assert not quartz.ok and "MON-FRI" in quartz.description
     for cron, words, first in [
         ("0 0 1-7 * 0", "both day and weekday", "02T00:00:00"),
-        ("0 0 12 ? * 1-5", "Quartz", "01T12:00:00"),
+        ("0 0 12 * * 1-5", None, "01T12:00:00"),
         ("0 0 12 ? * MON-FRI", None, "01T12:00:00"),
         ("30 2 * * * *", None, "01T00:02:30"),
         ("17 *\t* * *", None, "01T00:17:00"),

@@ -73,9 +73,10 @@ fn is_restricted(field: &str) -> bool {
     !matches!(field, "*" | "?")
 }
 
-/// Refuses a step on `*` as the day or the weekday, if the other one is restricted. cronie then
-/// wants both to fit, and Kubernetes either, except that both read `*/1` as `*`.
-pub(super) fn check_steps(pattern: &str) -> Result<(), RpcError> {
+/// Refuses what other schedulers read differently. One case is a step on `*` as the day or the
+/// weekday, if the other one is restricted. cronie then wants both to fit, and Kubernetes either,
+/// except that both read `*/1` as `*`.
+pub(super) fn check_unambiguous(pattern: &str) -> Result<(), RpcError> {
     let fields = Vec::from_iter(pattern.split_whitespace());
     let [.., day, _, weekday] = fields[..] else { return Ok(()) };
     let has_step = |field: &str| field.split(',').any(|part| part.starts_with(['*', '?', '/']));
@@ -85,28 +86,22 @@ pub(super) fn check_steps(pattern: &str) -> Result<(), RpcError> {
         return Err(RpcError::invalid(CRON.name, why)
             .hint("write `*` in that field, or a range such as 1-31/2 to run when either fits"));
     }
+    let mut weekdays = weekday.split(',').filter_map(|part| part.split('/').next());
+    if pattern.contains('?') && weekdays.any(|it| it.contains(|c: char| c.is_ascii_digit())) {
+        let why = "the weekday 1 is Monday here, and Sunday in Quartz and Rundeck, which write `?`";
+        return Err(RpcError::invalid(CRON.name, why).hint("write names such as MON-FRI"));
+    }
     Ok(())
 }
 
-/// Warnings for a pattern that other schedulers read differently.
-pub(super) fn warnings(pattern: &str) -> Vec<&'static str> {
+/// The warning for a pattern that is due more often than many expect.
+pub(super) fn warning(pattern: &str) -> Option<&'static str> {
     let fields = Vec::from_iter(pattern.split_whitespace());
-    let [.., day, _, weekday] = fields[..] else { return Vec::new() };
-    let mut days_of_week = weekday.split(',').filter_map(|part| part.split('/').next());
-    let mut warnings = Vec::new();
-    if is_restricted(day) && is_restricted(weekday) {
-        warnings.push(
-            "`cron` restricts both day and weekday, so it is due when either of them fits; put \
-             `*` in one of them",
-        );
-    }
-    if pattern.contains('?') && days_of_week.any(|it| it.contains(|c: char| c.is_ascii_digit())) {
-        warnings.push(
-            "the weekday 1 is Monday here, and Sunday in Quartz and Rundeck; write names such as \
-             MON-FRI",
-        );
-    }
-    warnings
+    let [.., day, _, weekday] = fields[..] else { return None };
+    (is_restricted(day) && is_restricted(weekday)).then_some(
+        "`cron` restricts both day and weekday, so it is due when either of them fits; put `*` in \
+         one of them",
+    )
 }
 
 fn invalid_pattern_error(why: impl std::fmt::Display) -> RpcError {

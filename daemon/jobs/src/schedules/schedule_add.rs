@@ -142,9 +142,9 @@ pub(crate) fn write_schedule(
     run.depend_on(&path(&[SECTION]));
     let state = run.state();
     if stored_schedule(&state, name).is_none_or(|old| old.cron != schedule.cron) {
-        cron_pattern::check_steps(&schedule.cron)?;
+        cron_pattern::check_unambiguous(&schedule.cron)?;
     }
-    cron_pattern::warnings(&schedule.cron).into_iter().for_each(|warning| run.warn(warning));
+    cron_pattern::warning(&schedule.cron).into_iter().for_each(|warning| run.warn(warning));
     let mut others = all_schedules(&state);
     others.retain(|(other, _)| other != name);
     if others.len() >= SCHEDULES_MAX {

@@ -27,7 +27,7 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"cron": "30 2 * * *"}"#],
         precheck: |params| {
             cron_pattern::check_pattern(cron_pattern::pattern_param(params))?;
-            cron_pattern::check_steps(cron_pattern::pattern_param(params))?;
+            cron_pattern::check_unambiguous(cron_pattern::pattern_param(params))?;
             parse_after_time(params)?;
             Ok(())
         },
@@ -51,7 +51,7 @@ async fn schedule_times(run: Run) -> Result<Value, JobError> {
         &|zone| run.clock().time_zone(zone),
     )?;
     let after = parse_after_time(params)?.unwrap_or_else(|| run.clock().now());
-    cron_pattern::warnings(cron_pattern::pattern_param(params))
+    cron_pattern::warning(cron_pattern::pattern_param(params))
         .into_iter()
         .for_each(|it| run.warn(it));
     let count = usize::try_from(args.count).unwrap_or_default();
