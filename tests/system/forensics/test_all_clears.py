@@ -90,5 +90,5 @@ def test_a_quiet_period_names_a_node_that_is_still_away(make_cluster, tmp_path):
     assert "had no outage" not in offline(path, "what-happened", node.name, "--from", path).stdout
 
 
-def test_verify_warns_that_an_empty_directory_proves_nothing(tmp_path):
-    assert "there are no records" in verify(tmp_path).stderr
+def test_an_empty_directory_does_not_verify(tmp_path):
+    assert "there are no records" in verify(tmp_path, status=1).stdout

@@ -38,6 +38,8 @@ pub struct VerifyJobFilesCommand {
     signed_until: Option<String>,
 }
 
+const NO_RECORDS: &str = "there are no records, so this proves nothing; check the path";
+
 impl RunnableSubcommand for VerifyJobFilesCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let known = load_known(self.known.as_deref())?;
@@ -52,6 +54,10 @@ impl RunnableSubcommand for VerifyJobFilesCommand {
             })?;
             (verified.folder, verified.signed_to)
         };
+        // A bundle of a quiet period is empty too, but a node's history never is.
+        if !is_bundle && report.lines == 0 && report.problem_count == 0 {
+            self.add_problem(&mut report, None, NO_RECORDS.to_owned());
+        }
         if let Some(until) = until {
             self.require_signature(&until, signed_to.as_ref(), &mut report);
         }
@@ -77,9 +83,7 @@ impl RunnableSubcommand for VerifyJobFilesCommand {
             return Ok(CliExitStatus::JobFailed);
         }
         if report.lines == 0 {
-            session.print_warnings(vec![
-                "there are no records, so this proves nothing; check the path".to_owned(),
-            ]);
+            session.print_warnings(vec![NO_RECORDS.to_owned()]);
         }
         session.print_note_to_stderr(&self.describe_signatures(&report, signed_to, screen));
         Ok(CliExitStatus::Ok)
@@ -98,13 +102,12 @@ impl VerifyJobFilesCommand {
             "no trusted checkpoint is of {until} or later: what follows record {index} may be \
              changed or missing. Run `tiebeam history checkpoint`, and verify a new copy"
         );
+        self.add_problem(report, Some(index), what);
+    }
+
+    fn add_problem(&self, report: &mut FolderReport, index: Option<u64>, what: String) {
         report.problem_count += 1;
-        report.problems.push(FolderProblem {
-            index: Some(index),
-            path: self.path.clone(),
-            line: 0,
-            what,
-        });
+        report.problems.push(FolderProblem { index, path: self.path.clone(), line: 0, what });
     }
 
     /// Converts a support bundle's verification report to a `FolderReport`, so that one function
