@@ -50,7 +50,7 @@ def test_an_equals_sign_names_a_parameter_unless_it_is_in_a_value(cluster, shell
 
 
 def test_a_value_keeps_an_o_with_a_format(cluster, shell):
-    shell("exec config_set path: app/cmd value: kubectl get pods -o json")
+    shell("exec config_set path: app/cmd value: 'kubectl get pods -o json'")
     assert cluster.client.config_get("app/cmd") == "kubectl get pods -o json"
 
 

@@ -50,14 +50,11 @@ def test_a_final_output_option_is_no_part_of_a_name_or_number(shell, line):
     assert json.loads(shell(f"{line} -o json")) == json.loads(shell(f"{line} -j"))
 
 
-def test_free_text_keeps_a_final_output_option_with_a_warning(cluster):
-    ended = cluster.cli(*shlex.split("exec config_set path: app/x value: hello -o json"))
-    assert cluster.client.config_get("app/x") == "hello -o json"
-    assert "--output" in ended.stderr
-    assert "--output" not in ended.stdout
-    ended = cluster.cli(*shlex.split("command_run argv: [/usr/bin/wc] stdin: ps -o json -j"))
-    assert json.loads(ended.stdout)["11"]["output"].split()[1] == "3", "words"
-    assert "--output" in ended.stderr
+def test_a_final_output_option_after_free_text_is_refused(cluster, shell):
+    cluster.client.config_set("app/x", "before")
+    for line in ("config_set path: app/x value: hello", "command_run argv: [/bin/wc] stdin: ps"):
+        assert "--output" in shell(f"exec {line} -o json", status=2)
+    assert cluster.client.config_get("app/x") == "before"
 
 
 @pytest.mark.parametrize(

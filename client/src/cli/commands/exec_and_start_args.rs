@@ -223,16 +223,15 @@ impl JobInvocationArgs {
         let words = [&spare, words].concat();
         let (bare, mut words) = job_words::name_bare_words(&words, &job, &flags);
         if let Some((before, format)) = job_words::split_output_option(words) {
-            match job_words::last_free_text(words, before, &job) {
-                Some(name) => session.print_warnings(vec![format!(
-                    "the final `-o` is part of `{name}`; write --output to choose the output's form"
-                )]),
-                None => {
-                    words = before;
-                    session.options.output = Some(format);
-                    session.screen.json |= format == CliOutputFormat::Json;
-                }
+            if let Some(name) = job_words::last_free_text(words, before, &job) {
+                return Err(CliError::usage_with_hint(
+                    format!("the final `-o` can be a part of `{name}`, or the output's form"),
+                    "put quotes around the whole value, or write --output",
+                ));
             }
+            words = before;
+            session.options.output = Some(format);
+            session.screen.json |= format == CliOutputFormat::Json;
         }
         let mut parameters = self.parameters(words)?;
         for (name, word) in bare {
