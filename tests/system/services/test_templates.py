@@ -158,10 +158,13 @@ def test_a_command_has_the_time_that_the_template_gives(cluster):
     assert "`check` did not end within 1 s" in apply(cluster, "slow", "x").description
 
 
-def test_the_name_of_the_node_in_reads_gets_a_warning(cluster):
+def test_the_name_of_the_node_in_reads_is_refused(cluster):
     files = {f"{cluster.folder}/{{node}}/etc/own": {"text": "x"}}
     spec = {"name": "own", "files": files, "reads": ["app/hosts/{node}"], "auto": False}
-    assert "app/hosts/{node}" in str(cluster.exec("template_set", spec).check().warnings)
+    with pytest.raises(tiebeam.RpcError, match="reads.*not replaced"):
+        cluster.exec("template_set", spec)
+    with pytest.raises(tiebeam.RpcError, match="reload.*only in `check`"):
+        cluster.exec("template_set", spec | {"reads": [], "reload": ["/bin/cat", "{staged}"]})
 
 
 ROLE = """home: /srv/shop

@@ -237,4 +237,3 @@ def test_a_staged_unit_keeps_its_suffix(site):
     check = [need("systemd-analyze"), "verify", "{staged}"]
     site.install("[Service]\nExecStart=/bin/true\n", endings=["service"], check=check, nodes=11)
     site.install(check=shell(f"test -f {{staged}} && ! ls $(dirname {{staged}})/*{site.name}.conf"))
-    assert "is empty in `reload`" in str(site.set(reload=shell("{staged}"), auto=False).warnings)

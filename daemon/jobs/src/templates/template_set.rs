@@ -165,6 +165,21 @@ pub(crate) fn parse_template(params: &Params) -> Result<Template, RpcError> {
     Ok(template)
 }
 
+/// Refuses a placeholder in a field in which it is not filled in.
+fn check_placeholders(template: &Template) -> Result<(), RpcError> {
+    if let Some(path) = template.reads.iter().find(|path| path.contains("{node}")) {
+        return Err(RpcError::invalid("reads", "`{node}` is not replaced here")
+            .hint(format!("read the parent of {path}, and select `[node.name]` in the text")));
+    }
+    for (key, command) in [("reload", &template.reload), ("verify", &template.verify)] {
+        if command.iter().any(|word| word.contains("{staged}")) {
+            let error = RpcError::invalid(key, "`{staged}` has a value only in `check`");
+            return Err(error.hint("give the file's own path"));
+        }
+    }
+    Ok(())
+}
+
 /// Checks the template's syntax, and that no other template writes the same file path on any of its
 /// nodes. These checks are expensive, so they run only after the caller has been authorized.
 /// Returns the template to store, and warnings.
@@ -172,21 +187,15 @@ fn check_template(state: &State, params: &Params) -> Result<(Template, Vec<Strin
     let mut template = parse_template(params)?;
     template.edition = Some(2);
     let mut warnings = Vec::new();
-    for path in template.reads.iter().filter(|path| path.contains("{node}")) {
-        warnings.push(format!(
-            "`{{node}}` is not replaced in `reads`: read the parent of {path}, and select \
-             `[node.name]` in the text"
-        ));
-    }
     for (path, file) in &template.files {
         let found = tiebeam_jinja::check(&file.text, dialect(state, &template));
         let found = found.map_err(|why| RpcError::invalid("files", format!("{path}: {why}")))?;
         warnings.extend(found.iter().map(|warning| format!("{path}: {warning}")));
     }
-    for (key, command) in [("reload", &template.reload), ("verify", &template.verify)] {
-        if command.iter().any(|word| word.contains("{staged}")) {
-            warnings.push(format!("`{{staged}}` is empty in `{key}`; give the file's own path"));
-        }
+    // A definition must still apply with a template that it has stored already.
+    let stored = tiebeam_core::templates::find_template(&state.config, name_param(params));
+    if stored.is_none_or(|it| check_placeholders(&it).is_ok()) {
+        check_placeholders(&template)?;
     }
     node_selector::job_targets_from_nodes(state, params, SetArgs::nodes)?;
     check_files_are_free(state, name_param(params), &template)
