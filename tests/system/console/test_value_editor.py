@@ -382,13 +382,14 @@ def test_start_does_nothing_if_the_form_changes_meanwhile(show, cluster, home):
     assert cluster.client.config_get(f"{home}/host") == "db1"
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("user", ["admin"])
-def test_what_is_typed_during_a_save_is_saved_by_the_next(show, cluster, home):
+@pytest.mark.parametrize("kind", [pytest.param("text", marks=pytest.mark.long), "secret"])
+def test_what_is_typed_during_a_save_is_saved_by_the_next(show, cluster, home, kind):
     page, path = show({"host": "db1"}), f"{home}/host"
     edit_value(page, "host")
+    page.get_by_label("Type").select_option(kind)
     fill(page, value="db2")
-    expect(page.locator(".editor ins")).to_contain_text("db2")
+    expect(page.locator(".editor ins").first).to_contain_text("db2" if kind == "text" else "secret")
     button(page, "Save").evaluate(
         """async (save) => {
             const sending = new Promise((done) => {
@@ -406,7 +407,7 @@ def test_what_is_typed_during_a_save_is_saved_by_the_next(show, cluster, home):
         }"""
     )
     expect(page.get_by_role("alert")).to_contain_text("not what you have typed since")
-    assert cluster.client.config_get(path) == "db2"
+    assert cluster.output("config_get", path=path, reveal=True) == "db2"
     button(page, "Save").click()
     expect(page.locator(".editor")).to_have_count(0)
-    assert cluster.client.config_get(path) == "db3"
+    assert cluster.output("config_get", path=path, reveal=True) == "db3"

@@ -90,7 +90,10 @@ export class ValueEditor {
     const planned = await run("config_set", { ...sent, dry_run: Boolean(this.approvers) });
     if (this.approvers) await askForApproval(planned.result_jobid);
     if (edits !== this.edits && !this.approvers) {
-      [this.input.seen, this.sent] = [{ path: this.path, value: sent?.params.value }, undefined];
+      // What was sent may have secrets in clear, and a conflict would show them.
+      const saved = { path: this.path, revision: planned.result_revision ?? undefined };
+      this.input.seen = { path: this.path, value: await read("config_get", saved) };
+      this.sent = undefined;
       throw new Error("The earlier input is saved, but not what you have typed since.");
     }
     this.close();
