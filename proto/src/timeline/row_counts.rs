@@ -95,6 +95,12 @@ impl TimelineRowCounts {
         )
     }
 
+    /// A sentence on the failed logins, if they are more than a few mistyped passwords.
+    pub fn many_failed_logins(&self) -> Option<String> {
+        let named = || self.describe_failed_logins().join(", ");
+        (self.failed_logins >= 10).then(|| format!("There were {}.", named()))
+    }
+
     fn describe_failed_logins(&self) -> Vec<String> {
         let mut failures: Vec<_> = self.failed_logins_by_source.iter().collect();
         failures.sort_by_key(|((user, _), count)| (user != "root", std::cmp::Reverse(**count)));

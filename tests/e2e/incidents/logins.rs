@@ -86,6 +86,7 @@ mod long {
         let answer = what_happened(&cluster, period);
         assert_eq!(answer.count(&["", "login_failed"]) + answer.count(&["", "suppressed"]), 10_037);
         assert_eq!(answer.count(&["root", "login_failed"]), 37, "{:?}", answer.answers);
+        answer.assert_first_line(&["37 failed logins as root"]);
         answer.assert_any_line(&["The history has 1 change, 37 failed logins as root"]);
     }
 }

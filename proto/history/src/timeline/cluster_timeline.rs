@@ -111,6 +111,7 @@ pub(super) fn build(question: &TimelineQuery<'_>) -> Result<HistoryTimelineRepor
     let cluster = question.source.live_cluster().filter(|_| question.until.is_none());
     let failing_servers = cluster.map(|it| it.describe_state(&Subject::new(&kinds::SERVER, "")));
     sentences.extend(failing_servers.unwrap_or_default());
+    sentences.extend(answer.tally.many_failed_logins());
     let mut facts = Facts::default();
     facts.symptoms.extend(sentences.into_iter().map(|text| Symptom::Said(text, None)));
     facts.symptoms.extend(faults::new_master(question, &placed, None)?);
