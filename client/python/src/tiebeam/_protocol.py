@@ -450,7 +450,7 @@ class Protocol:
             ) from error
 
     def _check_age(self, member: str, values: Any) -> _Answer | _FailedAttempt:
-        """Only a stale answer can be too old, because a restore lowers the revision."""
+        """Only a stale answer can be too old, because a restore can lower the revision."""
         if values["stale"]:
             # Another node may be on the majority's side.
             self.members.leave_reader(member)

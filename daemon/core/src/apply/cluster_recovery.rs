@@ -31,8 +31,8 @@ use tiebeam_proto::record::{Archived, AuditRecord, FORMAT, Mode, NodesApplied, R
 use tiebeam_proto::{Kind, Outcome, Stage, time::Time};
 
 /// After a restore or recovery, ids and revisions continue at the next multiple of this number.
-/// None is reused, because no cluster uses a billion ids or revisions between a backup and its
-/// restore.
+/// No cluster uses a billion of them between a backup and its restore, so none of that time is
+/// reused. Two restores of one backup continue at the same number, and so repeat each other's.
 pub const GAP: u64 = 1_000_000_000;
 
 const PAUSED_SECTIONS: [&str; 2] = [schedules::SECTION, feed_cursor::SECTION];
