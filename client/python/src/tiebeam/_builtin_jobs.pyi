@@ -179,8 +179,7 @@ class BuiltInJobs(Generic[R]):
             cert: the certificate followed by its chain, if any, in PEM format
             ca: the CA certificate that the chain leads to, in PEM format; the present one stays for
                 client certificates unless you give null
-            verify_cert: true refuses a certificate whose issuer is missing, and false skips the
-                chain check
+            verify_cert: whether the chain must verify (default: true)
             force: accept the certificate even if it does not cover every node's address (default:
                 false)
         """
@@ -917,6 +916,7 @@ class BuiltInJobs(Generic[R]):
         owner: Sequence[Any] | None = ...,
         restart: bool | None = ...,
         version: int | str | None = ...,
+        force: bool | None = ...,
         timeout: int | str | None = ...,
         access: Sequence[Any] | None = ...,
         monitoring: bool | None = ...,
@@ -942,6 +942,7 @@ class BuiltInJobs(Generic[R]):
             owner: a user id and a group id, which are only recorded
             restart: restart as db_restart does, if a parameter needs it (default: false)
             version: a newer major version of PostgreSQL; the database must be stopped
+            force: with `version`: upgrade although that disables subscriptions (default: false)
             timeout: seconds to wait for the instances; the change stays afterwards (default: 600)
             access: who may connect, as lines of pg_hba.conf such as `hostssl shop app 10.1.0.0/16
                 scram-sha-256`; [] admits every role with TLS and SCRAM
@@ -3487,9 +3488,10 @@ class BuiltInJobs(Generic[R]):
         release: Sequence[Any] | None = ...,
     ) -> R:
         """
-        Let people log in with the password of an LDAP directory. Replaces all settings, and
-        contacts no server: `user_ldap_test` does that. The external groups are DNs. Somebody in
-        none of them cannot log in.
+        Let people log in with the password of an LDAP directory. Contacts no server:
+        `user_ldap_test` does that. While `base` is the same, an optional setting that you do not
+        give stays, and null resets it. The external groups are DNs. Somebody in none of them cannot
+        log in.
 
         Args:
             urls: the servers, such as [ldaps://dc1, ldaps://dc2]. ldap:// uses StartTLS
@@ -3588,9 +3590,10 @@ class BuiltInJobs(Generic[R]):
         release: Sequence[Any] | None = ...,
     ) -> R:
         """
-        Let people log in through an OpenID Connect provider. Replaces all settings, and contacts no
-        server. Returns `{redirect_uris}`, which you register at the provider. Somebody in none of
-        the external groups cannot log in.
+        Let people log in through an OpenID Connect provider. Contacts no server. While `issuer` is
+        the same, an optional setting that you do not give stays, and null resets it. Returns
+        `{redirect_uris}`, which you register at the provider. Somebody in none of the external
+        groups cannot log in.
 
         Args:
             issuer: the provider's https URL, exactly as its discovery document has it
