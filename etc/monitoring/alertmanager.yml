@@ -1,5 +1,5 @@
 # Lets the alert NodeDown reboot a machine that hangs, and also tells a person.
-# See "Let an alert reboot a machine" in daemon/docs/acts.md.
+# See "Let an alert reboot a machine" in daemon/docs/alerts.md.
 route:
   receiver: people
   routes:

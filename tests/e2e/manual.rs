@@ -257,7 +257,7 @@ fn the_commands_of_the_troubleshooting_page_succeed() {
 
 #[test]
 fn the_commands_of_the_security_and_monitoring_pages_succeed() {
-    run_pages(1, true, &["access.md", "security.md", "monitoring.md"]);
+    run_pages(1, true, &["access.md", "security.md", "monitoring.md", "proxies.md"]);
 }
 
 #[test]

@@ -89,7 +89,7 @@ def manuals_proxy(folder, addresses, path="/tiebeam", timeout_s=310):
     """nginx with the manual's configuration. Yields the public URL."""
     host = own_address()
     certificate(folder, host)
-    manual = (CHECKOUT / "daemon/docs/operating.md").read_text()
+    manual = (CHECKOUT / "daemon/docs/proxies.md").read_text()
     site = re.search(r"```nginx\n(upstream.*?)```", manual, re.S)[1]
     replacements = {f"10.10.10.{11 + at}:20003": own for at, own in enumerate(addresses)}
     replacements |= {"listen 443": f"listen {host}:8443", "ops.example.org": host}

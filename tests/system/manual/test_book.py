@@ -59,5 +59,5 @@ def test_the_site_draws_its_diagrams_and_finds_a_word(book):
         expect(page.locator("main")).not_to_contain_text("Syntax error")
         if folder := os.environ.get("TIEBEAM_SCREENSHOTS"):
             page.screenshot(path=Path(folder, "concepts.png"))
-        page.goto(f"{page.url}?search=splay")
+        page.goto(f"{page.url}?search=watcher")
         expect(page.locator("[id$=searchresults] a[href^=render]").first).to_be_visible()
