@@ -1,9 +1,9 @@
 //! Checks a large subtree against its schema in the time of a small change.
 //!
 //! A checker remembers the last subtree that passed. It validates a copy of the next one without
-//! the keys that are unchanged, wherever the schema judges each key by itself. If that copy fails,
-//! the whole subtree is checked. The result and its text therefore never depend on what a node
-//! remembers, and apply stays a pure function.
+//! the keys that are unchanged, wherever the schema judges each key by itself, and with null for
+//! the values that have no rule. If that copy fails, the whole subtree is checked. The result and
+//! its text therefore never depend on what a node remembers, and apply stays a pure function.
 
 use super::path::ConfigPath;
 use super::tree::{ConfigTree, TreeNode};
@@ -139,15 +139,18 @@ impl Checker {
         passed: Option<&Arc<TreeNode>>,
         node: &TreeNode,
     ) -> Value {
-        let maps = passed.and_then(|it| it.as_map()).zip(node.as_map());
-        let Some(((old, new), schemas)) = maps.and_then(|it| Some((it, self.expand(schemas)?)))
-        else {
-            return node.to_redacted_value();
+        let (new, schemas) = match (node.as_map(), self.expand(schemas)) {
+            (_, Some(schemas)) if schemas.is_empty() => return Value::Null,
+            (Some(new), Some(schemas)) => (new, schemas),
+            _ => return node.to_redacted_value(),
         };
-        let changed = old.changed_children(new);
+        let old = passed.and_then(|it| it.as_map());
+        let changed: Vec<_> = match old {
+            Some(old) => old.changed_children(new).into_iter().map(|(name, ..)| name).collect(),
+            None => new.iter().map(|(name, _)| name.clone()).collect(),
+        };
         let required = schemas.iter().filter_map(|it| it["required"].as_array()).flatten();
-        let names =
-            changed.iter().map(|(name, ..)| &**name).chain(required.filter_map(Value::as_str));
+        let names = changed.iter().map(|name| &**name).chain(required.filter_map(Value::as_str));
         let mut kept = Map::new();
         for name in BTreeSet::from_iter(names) {
             let Some(child) = new.get(name) else { continue };
@@ -156,7 +159,10 @@ impl Checker {
                 let patterns = schema["patternProperties"].as_object().into_iter();
                 patterns.flat_map(Map::values).chain(own)
             });
-            kept.insert(name.to_owned(), self.prune(below.collect(), old.get(name), child));
+            kept.insert(
+                name.to_owned(),
+                self.prune(below.collect(), old.and_then(|it| it.get(name)), child),
+            );
         }
         Value::Object(kept)
     }
