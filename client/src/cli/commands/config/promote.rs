@@ -67,16 +67,38 @@ fn value_at(
     }
 }
 
+/// The last two changes of a path up to a revision.
+fn last_changes(session: &mut CliSession, path: &str, revision: u64) -> Result<Value, CliError> {
+    let params = json!({"path": path, "before": revision.saturating_add(1), "limit": 2});
+    let log = run_job(session, "config_log", params, &StartOptions::volatile())?;
+    Ok(log.result_output.unwrap_or_default())
+}
+
+/// The deepest map that has all the values that a revision has changed.
+fn changed_map(session: &mut CliSession, revision: u64) -> Result<String, CliError> {
+    let log = last_changes(session, "app", revision)?;
+    let Some(job) = log[0]["job"].as_str() else { return Ok("app".to_owned()) };
+    let record = session.client()?.call("job_info", json!([job]), true)?;
+    let changes = record["change"].as_array().into_iter().flatten();
+    let paths = changes.filter_map(|it| it["path"].as_str()).filter(|it| covers("app", it));
+    let paths = Vec::from_iter(paths);
+    let first = paths.first().copied().unwrap_or_default();
+    let mut parents = first.rmatch_indices('/').map(|(end, _)| &first[..end]);
+    let has_all = |parent: &&str| paths.iter().all(|it| covers(parent, it));
+    Ok(parents.find(has_all).unwrap_or("app").to_owned())
+}
+
 /// What a revision has changed in the paths that the caller may read. Its job may be hidden from
 /// them, so the values before and after are compared.
 fn changes_of(session: &mut CliSession, revision: u64) -> Result<Changes, CliError> {
     let own = undo::permitted_paths(session)?;
-    let own = Vec::from_iter(own.iter().filter_map(Value::as_str));
+    let mut roots = Vec::from_iter(own.iter().filter_map(Value::as_str).map(str::to_owned));
+    if roots.is_empty() {
+        roots.push(changed_map(session, revision)?);
+    }
     let mut changes = Changes::new();
-    for root in if own.is_empty() { vec!["app"] } else { own } {
-        let params = json!({"path": root, "before": revision.saturating_add(1), "limit": 2});
-        let log = run_job(session, "config_log", params, &StartOptions::volatile())?;
-        let log = log.result_output.unwrap_or_default();
+    for root in &roots {
+        let log = last_changes(session, root, revision)?;
         if revision_of(&log[0]) != revision {
             continue;
         }
