@@ -91,6 +91,8 @@ pub struct HistoryFilter {
     pub changed_path: Option<String>,
     /// Whether to leave out the jobs that only write values.
     pub skips_value_jobs: bool,
+    /// Leaves out the other users' jobs that have written values.
+    pub value_jobs_of: Option<String>,
     /// The job kinds to match. An empty list matches all records.
     pub kinds: Vec<tiebeam_proto::Kind>,
     /// The types of records to match.
@@ -116,6 +118,9 @@ impl HistoryFilter {
             && self.user.as_ref().is_none_or(|user| *user == facts.user)
             && (self.device.is_none() || is_device_job(&facts.name) && !facts.is_read_job())
             && !(self.skips_value_jobs && is_value_job(&facts.name))
+            && self.value_jobs_of.as_ref().is_none_or(|user| {
+                *user == facts.user || facts.revision.is_none() || !is_value_job(&facts.name)
+            })
             && (self.kinds.is_empty()
                 || facts.job_id().and(facts.kind).is_some_and(|kind| self.kinds.contains(&kind)))
             && self.node.is_none_or(|node| facts.nodes.contains(&node))

@@ -132,8 +132,7 @@ pub(super) fn scan(
         )
     };
     let start = question.start_time();
-    let report =
-        HistoryTimelineScanResult::scan_history(question, start, question.until, listing)?.answer;
+    let report = HistoryTimelineScanResult::scan_subject(question, subject, listing)?;
     let lacks_action = subject.has_actions() && recent.newest(Record::is_action).is_none();
     if recent.newest(|job| job.is_run() && !job.is_bookkeeping()).is_none() || lacks_action {
         let before = TimelineQuery { until: Some(start), ..question.clone() };

@@ -48,6 +48,8 @@ pub struct TimelineScanFilter {
     pub node: Option<u32>,
     /// Whether the scan may skip the jobs that only write values.
     pub skips_value_jobs: bool,
+    /// The scan may skip the other users' jobs that have written values.
+    pub value_jobs_of: Option<String>,
     /// Whether the scan may skip all but the caller's own jobs.
     pub own_jobs_only: bool,
 }

@@ -3,9 +3,12 @@
 //! Events stay in memory, because outages are reconstructed from them. Of all other records, only
 //! the newest stay in memory, without their parameters and changes. Older records are only counted.
 
+use super::kinds;
 use super::query::{HistoryTimelineReport, TimelineQuery};
 use super::record::Record;
 use super::source::{HistoryScanCoverage, ScannedHistoryRecord, TimelineError, TimelineScanFilter};
+use super::subject::Subject;
+use memchr::memmem::Finder;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use tiebeam_proto::Kind;
@@ -70,6 +73,25 @@ impl HistoryTimelineScanResult {
         question: &TimelineQuery<'_>,
         since: Time,
         until: Option<Time>,
+        listing: impl FnMut(&Seen, &[u8]) -> TimelineRowInclusion,
+    ) -> Result<HistoryTimelineScanResult, TimelineError> {
+        Self::scan_period(question, None, (since, until), listing)
+    }
+
+    /// Scans the question's period, and passes over the jobs that cannot concern the subject.
+    pub fn scan_subject(
+        question: &TimelineQuery<'_>,
+        subject: &Subject,
+        listing: impl FnMut(&Seen, &[u8]) -> TimelineRowInclusion,
+    ) -> Result<HistoryTimelineReport, TimelineError> {
+        let period = (question.start_time(), question.until);
+        Ok(Self::scan_period(question, Some(subject), period, listing)?.answer)
+    }
+
+    fn scan_period(
+        question: &TimelineQuery<'_>,
+        subject: Option<&Subject>,
+        (since, until): (Time, Option<Time>),
         mut listing: impl FnMut(&Seen, &[u8]) -> TimelineRowInclusion,
     ) -> Result<HistoryTimelineScanResult, TimelineError> {
         let mut collector = HistoryTimelineCollector {
@@ -90,11 +112,18 @@ impl HistoryTimelineScanResult {
             since: Some(since),
             until,
             own_jobs_only: question.sees_own_jobs_only(),
+            skips_value_jobs: subject.is_some_and(Subject::has_actions),
+            value_jobs_of: subject.filter(|it| *it.kind == kinds::USER).map(|it| it.name.clone()),
             ..TimelineScanFilter::default()
         };
-        let coverage = question
-            .source
-            .scan_records(&query, &mut |found| collector.visit_record(found, &mut listing))?;
+        let needles = [subject.map_or("", Subject::needle), r#""event":"#].map(Finder::new);
+        let coverage = question.source.scan_records(&query, &mut |found| match needles
+            .iter()
+            .any(|it| it.find(found.canonical).is_some())
+        {
+            true => collector.visit_record(found, &mut listing),
+            false => ControlFlow::Continue(()),
+        })?;
         collector.into_scan_result(coverage)
     }
 }

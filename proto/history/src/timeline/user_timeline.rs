@@ -58,9 +58,7 @@ pub(super) fn build(
             TimelineRowInclusion::Omitted
         }
     };
-    let start = question.start_time();
-    let report =
-        HistoryTimelineScanResult::scan_history(question, start, question.until, listing)?.answer;
+    let report = HistoryTimelineScanResult::scan_subject(question, subject, listing)?;
     if !question.sees_all {
         return Ok(report);
     }
