@@ -20,7 +20,7 @@ def add_services(cluster, count=SERVICES):
         account = {"userid": 20_000 + number, "group": "exausers", "login_enabled": True}
         cluster.output("user_create", account, username=name)
         cluster.output("config_schema_set", path=path, schema=SCHEMA)
-        values = {f"key{key:02}": f"{number * key:040}" for key in range(99)}
+        values = {f"item{key:02}": f"{number * key:040}" for key in range(99)}
         cluster.client.config_set(path, values | {"password": f"password of {name}"})
         for holder, job in ((name, "config_get"), (f"group:{name}", "config_set")):
             cluster.output("permit_issue", to=holder, may=[job], paths=[path])
@@ -33,7 +33,7 @@ def start_jobs(cluster, count=JOBS):
         node = cluster.nodes[number % len(cluster.nodes)]
         jobs.append(cluster.start("command_run", SLEEP, nodes=[node.id]))
         wait_for("the job runs", lambda: cluster.client.info(jobs[-1])["stage"] == "executed")
-        change = cluster.client.config_set("app/s0/key00", number)
+        change = cluster.client.config_set("app/s0/item00", number)
     wait_for_record(cluster, change.job_id)
     assert_running(cluster, jobs)
     return jobs

@@ -31,7 +31,7 @@ def fill_configuration(cluster):
     generator, values = dice(), 0
     while (now := metrics(cluster, cluster.nodes[0]))["config_bytes"] < 0.95 * (4 << 20):
         hosts = {
-            f"host{host}": {f"key{key}": generator.randbytes(16).hex() for key in range(20)}
+            f"host{host}": {f"item{key}": generator.randbytes(16).hex() for key in range(20)}
             for host in range(100)
         }
         cluster.client.config_set(f"app/hosts/from{values}", hosts)

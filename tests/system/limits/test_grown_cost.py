@@ -22,7 +22,7 @@ def test_a_change(make_cluster):
         for cluster, turns in costs.items():
             before = cpu_ms(cluster.nodes[0])
             for number in range(CHANGES):
-                cluster.client.config_set("app/s0/key01", [turn, number])
+                cluster.client.config_set("app/s0/item01", [turn, number])
             # A node archives and indexes after it has answered.
             time.sleep(0.5)
             turns.append((cpu_ms(cluster.nodes[0]) - before) / CHANGES)

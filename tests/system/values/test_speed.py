@@ -47,7 +47,7 @@ IDLE_S = 10
 # Fewer than a node allows one address at a time.
 HANDSHAKES = 12
 TREES = {
-    "app/shop": {f"key{number:02}": "x" * 40 for number in range(100)},
+    "app/shop": {f"item{number:02}": "x" * 40 for number in range(100)},
     "app/common": {"region": "north", "level": "info"},
     "app/db": {"host": "db1", "port": "5432"},
 }
@@ -282,7 +282,7 @@ class Crowd:
             for task in tasks:
                 task.cancel()
 
-    async def change(self, key="key00"):
+    async def change(self, key="item00"):
         """Returns the time until all have it."""
         began, text = time.monotonic(), marker(next(self._changes))
         await self._system.put(f"app/shop/{key}", text)
@@ -391,8 +391,8 @@ def secret_reads(system):
 async def measure_secrets(plain, secret):
     crowds = {system: Crowd(system, SECRET_WATCHERS) for system in (plain, secret)}
     cases = {
-        "no secret": (plain, "key00"),
-        "a key beside a secret": (secret, "key00"),
+        "no secret": (plain, "item00"),
+        "a key beside a secret": (secret, "item00"),
         "the secret itself": (secret, "password"),
     }
     used, records = ({name: [] for name in cases} for _ in range(2))
