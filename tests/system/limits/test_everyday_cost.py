@@ -118,3 +118,12 @@ def test_old_values_of_a_path_are_those_of_the_whole_configuration(make_cluster)
             assert repr(old(revision, path=path)) == repr(expected), (path, revision)
     cluster.output("config_rollback", revision=revisions[0], path="app/a")
     assert cluster.client.config_get("app/a") == {"b": {"c": 0}}
+
+
+def test_an_old_undo_still_sees_a_later_change_of_its_whole_entry(cluster):
+    cluster.user("bob", "exaadm")
+    demoted = cluster.exec("user_modify", username="bob", group="exausers").check().revision
+    cluster.output("user_passwd", username="bob", password="another password")
+    for number in range(12):
+        cluster.client.config_set("app/busy", number)
+    assert cluster.exec("config_undo", revision=demoted).name == "CONFLICT"

@@ -109,6 +109,8 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
     let revision = args.revision;
     let record = run.history().record_of_revision(revision)?;
     let changed = record.as_ref().map_or("", |it| config::diff::common_ancestor(&it.change));
+    // Other sections are restored by whole entries, which reach beyond the changed paths.
+    let changed = if changed.starts_with("app/") { changed } else { "" };
     let after = path_at_revision(&run, &ConfigPath::from_unchecked(changed), Some(revision))?;
     let Some(record) = record else {
         let text = format!("no job made revision {revision}, so nothing can be taken back");
