@@ -263,7 +263,8 @@ def test_a_renewed_certificate_keeps_the_ca(make_cluster, tmp_path):
     cluster.ca_file = both
     cluster.client = cluster.connect()
     ca = pem.pop("authority")
-    for given, stored in [({"ca": ca}, ca), ({}, ca), ({"ca": None}, None)]:
+    unchecked = {"ca": None, "verify_cert": False}
+    for given, stored in [({"ca": ca}, ca), ({}, ca), (unchecked, None)]:
         cluster.output("cert_update", pem | given)
         assert cluster.client.config_get("ssl/authority", default=None) == stored
 

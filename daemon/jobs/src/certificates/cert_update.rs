@@ -69,10 +69,16 @@ async fn cert_update(run: Run) -> Result<Value, JobError> {
         verify: args.verify_cert,
         force: args.force,
     };
-    let checked = run.secrets().check_certificate(&input)?;
+    let authority = path(&["ssl", "authority"]);
+    // A renewal need not repeat the CA that stays.
+    let checked = run.secrets().check_certificate(&input).or_else(|error| {
+        let kept = run.get_config(&authority).filter(|_| !run.params().contains_key("ca"));
+        let ca = kept.and_then(|it| Some(it.as_str()?.to_owned())).ok_or(error.clone())?;
+        let renewal = CertificateCheck { ca: Some(ca), ..input.clone() };
+        run.secrets().check_certificate(&renewal).map_err(|_| error)
+    })?;
     checked.warnings.into_iter().for_each(|warning| run.warn(warning));
     run.set_config(&path(&["ssl", "certificate"]), json!(checked.chain))?;
-    let authority = path(&["ssl", "authority"]);
     match &input.ca {
         Some(ca) => run.set_config(&authority, json!(ca))?,
         None if run.params().contains_key("ca") && run.has_config_path(&authority) => {

@@ -233,8 +233,7 @@ pub struct CertificateCheck {
     pub ca: Option<String>,
     /// The hosts of the members' advertised addresses. The certificate must cover all of them.
     pub names: Vec<String>,
-    /// Whether to verify the chain against `ca` or the cluster's CA. `None` verifies it, but only
-    /// warns if the issuer's certificate is missing.
+    /// Whether to verify the chain against `ca` or the cluster's CA.
     pub verify: bool,
     /// Whether to accept a certificate that does not cover all `names`.
     pub force: bool,
