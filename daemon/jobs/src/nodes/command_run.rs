@@ -89,6 +89,13 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
     batch_limits::check_batch_params(params)
 }
 
+/// A word may be a script, which can name a variable, pin an image, or search for keys.
+fn has_secret(word: &str) -> bool {
+    let is_literal = |part: &&str| ![":$", ":`", "@sha256:"].iter().any(|it| part.contains(it));
+    word.split_whitespace().filter(is_literal).any(is_url_with_password)
+        || has_private_key(word) && word.contains("-----END ")
+}
+
 /// The words of a stored schedule are in the history already, and its runs must go on.
 fn refuse_secret_words(state: &State, params: &Params) -> Result<(), RpcError> {
     let argv = Args::read(params).argv;
@@ -96,7 +103,7 @@ fn refuse_secret_words(state: &State, params: &Params) -> Result<(), RpcError> {
         let mut stored = state.config.children(&[schedules::SECTION]);
         stored.any(|(_, it)| it.to_redacted_value()["params"].get("argv") == params.get("argv"))
     };
-    if argv.iter().any(|it| is_url_with_password(it) || has_private_key(it)) && !is_scheduled() {
+    if argv.iter().any(has_secret) && !is_scheduled() {
         let why = "`argv` has a password or a private key, and the history would keep it in clear";
         return Err(invalid_param("argv", why).hint("give the secret in `stdin` or `env`"));
     }
@@ -164,7 +171,11 @@ mod tests {
         state.config = state.config.set(&at, &schedule, 1).unwrap();
         for (word, passes) in [
             ("postgresql://app:new@db", false),
-            ("-----BEGIN PRIVATE KEY-----", false),
+            ("curl https://a/x; psql postgresql://app:new@db", false),
+            ("-----BEGIN PRIVATE KEY-----\nAA\n-----END PRIVATE KEY-----", false),
+            ("grep -l -- '-----BEGIN PRIVATE KEY-----' x", true),
+            ("psql postgresql://app:$PASSWORD@db", true),
+            ("docker://alpine:3.19@sha256:abcd", true),
             ("postgresql://app@db:5432/shop", true),
             ("postgresql://app:${PASSWORD}@db", true),
             ("postgresql://app:old@db", true),
