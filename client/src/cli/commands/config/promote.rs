@@ -67,17 +67,8 @@ fn value_at(
     }
 }
 
-/// The last two changes of a path up to a revision.
-fn last_changes(session: &mut CliSession, path: &str, revision: u64) -> Result<Value, CliError> {
-    let params = json!({"path": path, "before": revision.saturating_add(1), "limit": 2});
-    let log = run_job(session, "config_log", params, &StartOptions::volatile())?;
-    Ok(log.result_output.unwrap_or_default())
-}
-
-/// The deepest map that has all the values that a revision has changed.
-fn changed_map(session: &mut CliSession, revision: u64) -> Result<String, CliError> {
-    let log = last_changes(session, "app", revision)?;
-    let Some(job) = log[0]["job"].as_str() else { return Ok("app".to_owned()) };
+/// The deepest map that has all the values that a job has changed.
+fn changed_map(session: &mut CliSession, job: &Value) -> Result<String, CliError> {
     let record = session.client()?.call("job_info", json!([job]), true)?;
     let changes = record["change"].as_array().into_iter().flatten();
     let paths = changes.filter_map(|it| it["path"].as_str()).filter(|it| covers("app", it));
@@ -92,16 +83,18 @@ fn changed_map(session: &mut CliSession, revision: u64) -> Result<String, CliErr
 /// them, so the values before and after are compared.
 fn changes_of(session: &mut CliSession, revision: u64) -> Result<Changes, CliError> {
     let own = undo::permitted_paths(session)?;
-    let mut roots = Vec::from_iter(own.iter().filter_map(Value::as_str).map(str::to_owned));
-    if roots.is_empty() {
-        roots.push(changed_map(session, revision)?);
-    }
+    let own = Vec::from_iter(own.iter().filter_map(Value::as_str));
     let mut changes = Changes::new();
-    for root in &roots {
-        let log = last_changes(session, root, revision)?;
+    for root in if own.is_empty() { &["app"] } else { own.as_slice() } {
+        let params = json!({"path": root, "before": revision.saturating_add(1), "limit": 2});
+        let log = run_job(session, "config_log", params, &StartOptions::volatile())?;
+        let log = log.result_output.unwrap_or_default();
         if revision_of(&log[0]) != revision {
             continue;
         }
+        let has_record = own.is_empty() && log[0]["job"].is_string();
+        let root =
+            &if has_record { changed_map(session, &log[0]["job"])? } else { (*root).to_owned() };
         let old = value_at(session, root, revision_of(&log[1]).max(1))?;
         let sides = [old, value_at(session, root, revision)?];
         for (keys, values) in
@@ -125,7 +118,7 @@ impl Command {
         Err(refusal(message, &format!("`tiebeam config log {from}` lists its changes")))
     }
 
-    pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
+    pub(super) fn run(mut self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         if overlap(&self.from, &self.to) {
             return Err(CliError::usage("--from and --to must not lie within each other"));
         }
@@ -164,6 +157,7 @@ impl Command {
             session.print_note_to_stderr("nothing to change");
             return Ok(CliExitStatus::Ok);
         }
+        self.options.reason.get_or_insert(format!("promotes revision {revision} of {}", self.from));
         let question = (!self.yes).then_some("Promote it?");
         self.flags.answer(session, |session, answers| {
             let params = answers.add_to(json!({"set": set, "delete": delete}));
