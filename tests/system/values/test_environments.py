@@ -164,10 +164,17 @@ def test_a_promotion_makes_one_change_again_and_is_undone_as_one(cluster, admin,
     line = promotion(chat, change.job_id, "")
     assert f"~ {chat.prod}/pool: 5 → 2.0" in shell(line, typed="y\n")
     assert admin.config_get(chat.prod) == {"host": "db7", "tree": {"own": 1}} | new
+    assert f"promotes revision {change.revision} of" in shell(f"config log {chat.prod}")
     assert "nothing to change" in shell(promotion(chat, change.revision))
     assert revision(cluster) == later.revision + 1
     shell(f"config undo {later.revision + 1} --yes")
     assert admin.config_get(chat.prod) == prod
+
+
+def test_a_piped_diff_shows_a_change_of_the_type(cluster, admin, chat):
+    admin.config_set(path := f"{chat.staging}/level", 5)
+    assert cluster.cli("config", "set", path, "5", "--string").stdout == f'~ {path}: 5 → "5"\n'
+    assert cluster.cli("config", "set", path, "6", "--string").stdout == f"~ {path}: 5 → 6\n"
 
 
 def test_a_promotion_asks_and_obeys_freezes(cluster, admin, chat, shell):

@@ -157,8 +157,12 @@ fn is_diff_entry(change: &Value) -> bool {
 
 fn render_change(change: &Value, screen: &OutputSettings) -> String {
     let path = heading(change, screen);
-    let [old, new] = [&change["old"], &change["value"]].map(|value| {
-        if screen.terminal {
+    let values = [&change["old"], &change["value"]];
+    // A pipe gets strings without quotes, which would hide a change from 5 to "5".
+    let hides_change = change["op"] == "replace"
+        && screen.render_inline(values[0]) == screen.render_inline(values[1]);
+    let [old, new] = values.map(|value| {
+        if screen.terminal || hides_change {
             screen.escape_to_single_line(&literal(value)).into_owned()
         } else {
             screen.render_inline(value)
