@@ -32,7 +32,7 @@ def test_the_walk_of_the_manual(cluster, admin):
     ann, lea = shell_of(cluster), shell_of(cluster, "lea")
     refused = cluster.cli("config", "set", "app/prod/port", 443, check=False)
     assert refused.returncode and REFUSAL in refused.stderr
-    assert "`tiebeam plan config_set`" in refused.stderr
+    assert "put `plan` after `tiebeam`" in refused.stderr
     planned = plan_in(ann("plan config set app/prod/port 443 --reason 'CHG 812'"))
     shown = lea(f"approve {planned}", 1, typed="n\n")
     assert "admin wants to run config_set: CHG 812" in shown

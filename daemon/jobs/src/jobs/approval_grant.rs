@@ -45,9 +45,12 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn unknown_plan(id: &str) -> RpcError {
-    RpcError::new(ErrorCode::UnknownJobId, format!("there is no open plan {id} that you may see"))
-        .field("plan")
-        .hint("a plan ends when it expires or is applied; an approver is in exaadm or auditor")
+    RpcError::new(
+        ErrorCode::UnknownJobId,
+        format!("there is no open plan {id} that you may decide on"),
+    )
+    .field("plan")
+    .hint("a plan ends when it expires or is applied; an approver is in exaadm or auditor")
 }
 
 pub(super) fn find_plan<'a>(

@@ -114,7 +114,7 @@ pub fn check_call(
                 "run `tiebeam plan {FIRMWARE_UPDATE} plan: {id}`, and give its id to an approver"
             )
         }
-        None => format!("run it with `tiebeam plan {}`, which asks for one", job.name),
+        None => "put `plan` after `tiebeam` in this command, which asks for one".to_owned(),
     };
     let text = format!("this needs an approval by the group {group}");
     Err(RpcError::new(ErrorCode::Forbidden, text).field("plan").hint(hint))
