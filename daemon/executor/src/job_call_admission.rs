@@ -298,10 +298,13 @@ impl<F: FaultInjector> AdmittedJobCall<F> {
     /// A permit's size limit, a plan and a confirmation all depend on the old value.
     pub fn overwrite_lock(&self, state: &State) -> Option<Arc<[PathLock]>> {
         let [lock] = &*self.locks else { return None };
+        let mut permits = self.needs.scope.iter().flat_map(|scope| &scope.permits);
+        let has_size_limit =
+            |id| state.permits.issued.get(id).is_some_and(|it| it.bytes_max.is_some());
         let is_plain = state.feature_level >= feature_level::OVERWRITES
             && self.controls == ChangeControl::default()
             && self.kwargs.base_revision.is_none()
-            && self.needs.scope.as_ref().is_none_or(|scope| scope.permits.is_empty());
+            && !permits.any(has_size_limit);
         (is_plain && (self.declaration.may_overwrite)(state, &self.params))
             .then(|| [PathLock::write(format!("{}/{}", lock.path, self.nonce))].into())
     }
