@@ -41,6 +41,8 @@ const SEPARABLE: &[&str] = &[
     "secret",
     tiebeam_schema::keywords::CHECK_FORMATS,
 ];
+/// The keywords that judge keys without naming them.
+const UNNAMED_KEYS: [&str; 3] = ["patternProperties", "additionalProperties", "propertyNames"];
 /// From 2^53 on, a float and an integer can have one hash and different values.
 const EXACT_BELOW: f64 = 9_007_199_254_740_992.0;
 
@@ -147,6 +149,13 @@ impl Checker {
         let old = passed.and_then(|it| it.as_map());
         let changed: Vec<_> = match old {
             Some(old) => old.changed_children(new).into_iter().map(|(name, ..)| name).collect(),
+            None if schemas
+                .iter()
+                .all(|it| UNNAMED_KEYS.iter().all(|rule| it.get(rule).is_none())) =>
+            {
+                let named = schemas.iter().filter_map(|it| it["properties"].as_object()).flatten();
+                named.map(|(name, _)| name.as_str().into()).collect()
+            }
             None => new.iter().map(|(name, _)| name.clone()).collect(),
         };
         let required = schemas.iter().filter_map(|it| it["required"].as_array()).flatten();
