@@ -118,7 +118,8 @@ pub(super) fn take_over_stopped_schedules(
     state: &State,
 ) -> Result<(), JobError> {
     let run = apply.run;
-    let schedules = std::collections::BTreeMap::from_iter(all_schedules(state));
+    let schedules =
+        std::cell::LazyCell::new(|| std::collections::BTreeMap::from_iter(all_schedules(state)));
     for entry in apply.definition.entries(Section::Schedules) {
         let Some(schedule) = schedules.get(&entry.name) else { continue };
         if schedule.is_owned_by(state, run.caller()) || leavers::may_run(run, state, schedule) {

@@ -113,6 +113,11 @@ pub(super) async fn set_all(apply: &Apply<'_>) -> Result<Applied, JobError> {
         absent => *absent = json!([permit_to_json((id, permit))]),
     };
     let mut state = apply.staged();
+    let is_value = |it: &Section| matches!(it, Section::Values | Section::Schemas);
+    if apply.definition.sections.keys().all(is_value) && !apply.definition.prunes(Section::Permits)
+    {
+        return Ok(Applied { output: json!({}), names: BTreeSet::new(), state });
+    }
     let mut kept = state.permits.issued.clone();
     kept.retain(|permit| state.keeps_permit(permit));
     state.permits.issued = kept;
