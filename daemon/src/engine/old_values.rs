@@ -36,9 +36,7 @@ pub fn revert_changes_of_path(
         path: path.clone(),
         first_revision: revision + 1,
         last_revision: Some(state.revision),
-        since: None,
-        until: None,
-        owner: None,
+        ..ConfigChangeQuery::default()
     };
     let (mut tree, mut count) = (Some(state.config.clone()), 0);
     let coverage = HistoryScanner::new(engine, 0).scan_config_changes(&query, &mut |found| {

@@ -194,7 +194,7 @@ impl<'a> HistoryScanner<'a> {
             since: query.since,
             until,
             first_record: before_first.map_or(0, |index| index.saturating_sub(UNSORTED_MAX as u64)),
-            changed_path: Some(query.path.to_string()),
+            changed_paths: query.narrowest_paths(),
             ..HistoryFilter::default()
         };
         let mut unsorted: BTreeMap<u64, (u64, Time)> = BTreeMap::new();
@@ -348,8 +348,9 @@ impl JobHistoryReader for HistoryScanner<'_> {
     ) -> Result<HistoryScanCoverage, JobError> {
         let owner = query.owner.as_ref();
         let last = query.last_revision.unwrap_or(u64::MAX);
+        let paths = query.narrowest_paths();
         let mut offer = |index: u64, canonical: &[u8]| {
-            if !record_touches_config_path(canonical, query.path.as_str()) {
+            if !paths.iter().any(|path| record_touches_config_path(canonical, path)) {
                 return Continue(());
             }
             visit(ScannedHistoryRecord { index, canonical, off_us: 0 })

@@ -86,9 +86,9 @@ pub struct HistoryFilter {
     /// The id of a parent job whose children are wanted. Parents are not indexed, so the caller
     /// must check the records.
     pub parent: Option<String>,
-    /// A path at, above or below which a job has changed something. This only skips blocks, so the
-    /// caller must check the records.
-    pub changed_path: Option<String>,
+    /// Paths at, above or below one of which a job has changed something. This only skips blocks,
+    /// so the caller must check the records.
+    pub changed_paths: Vec<String>,
     /// Whether to leave out the jobs that only write values.
     pub skips_value_jobs: bool,
     /// Leaves out the other users' jobs that have written values.

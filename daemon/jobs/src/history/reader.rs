@@ -29,6 +29,14 @@ pub struct ConfigChangeQuery {
     pub until: Option<Time>,
     /// Selects only the jobs that this user owns.
     pub owner: Option<Visibility>,
+    /// If there are any, only the changes of these parts of `path` are returned.
+    pub parts: Vec<String>,
+}
+
+impl ConfigChangeQuery {
+    pub fn narrowest_paths(&self) -> Vec<String> {
+        if self.parts.is_empty() { vec![self.path.to_string()] } else { self.parts.clone() }
+    }
 }
 
 /// Scans the history of this node. The calls block.

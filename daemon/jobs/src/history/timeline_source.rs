@@ -108,6 +108,7 @@ impl TimelineSource for JobHistoryTimelineSource<'_> {
         let changes = ConfigChangeQuery {
             last_revision: Some(self.state.config.revision_at_or_above(&path)),
             path: path.clone(),
+            parts: query.changed_parts.clone(),
             since: query.since,
             until: query.until,
             owner: (query.own_jobs_only && !is_holder).then(|| self.viewer.clone()),

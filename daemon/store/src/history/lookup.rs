@@ -420,8 +420,11 @@ impl History {
 
 /// Whether the record's config change touches `path`, an ancestor of it or a descendant of it.
 pub fn record_touches_config_path(canonical: &[u8], path: &str) -> bool {
-    let parsed = serde_json::from_slice::<RecordChangedPaths>(canonical);
-    parsed.is_ok_and(|parsed| {
-        parsed.change.iter().any(|line| tiebeam_proto::path::overlap(&line.path, path))
-    })
+    let overlaps = |changed: &str| tiebeam_proto::path::overlap(changed, path);
+    let text = std::str::from_utf8(canonical).unwrap_or_default();
+    // Most records fail this test, which is many times faster than parsing them.
+    let mut named = text.split(r#""path":""#).skip(1).filter_map(|rest| rest.split('"').next());
+    named.any(|it| it.contains('\\') || overlaps(it))
+        && serde_json::from_str::<RecordChangedPaths>(text)
+            .is_ok_and(|parsed| parsed.change.iter().any(|line| overlaps(&line.path)))
 }

@@ -26,7 +26,8 @@ pub(super) fn may_match_block(
         && filter.user.as_ref().is_none_or(|name| user(name))
         && (filter.device.is_none() || summary.names.iter().any(|n| is_device_job(n)))
         && !(filter.skips_value_jobs && summary.names.iter().all(|name| is_value_job(name)))
-        && filter.changed_path.as_ref().is_none_or(|path| summary.changed_paths.may_overlap(path))
+        && (filter.changed_paths.is_empty()
+            || filter.changed_paths.iter().any(|path| summary.changed_paths.may_overlap(path)))
         && (visible_to.is_none_or(user) || filter.teams.iter().any(has_team))
         && filter.node.is_none_or(|node| summary.nodes.iter().any(|set| set.contains(&node)))
 }

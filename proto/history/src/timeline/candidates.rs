@@ -111,7 +111,12 @@ impl TimelineQuery<'_> {
         }
         let is_creation = |job: &Seen| entry.as_ref().is_some_and(|entry| creates(job, entry));
         let (mut candidates, mut read) = (Candidates::default(), &paths[..]);
-        let filter = TimelineScanFilter { since: Some(self.start_time()), ..self.until_then() };
+        let changed_parts = if paths.len() <= SEARCHES_MAX { paths.clone() } else { Vec::new() };
+        let filter = TimelineScanFilter {
+            since: Some(self.start_time()),
+            changed_parts,
+            ..self.until_then()
+        };
         self.source.scan_config_changes(parent, &filter, &mut |found| {
             let mut job = Seen::read(found.canonical);
             job.change =

@@ -50,6 +50,8 @@ pub struct TimelineScanFilter {
     pub skips_value_jobs: bool,
     /// The scan may skip the other users' jobs that have written values.
     pub value_jobs_of: Option<String>,
+    /// If there are any, a scan of a path's changes may skip those that touch none of these.
+    pub changed_parts: Vec<String>,
     /// Whether the scan may skip all but the caller's own jobs.
     pub own_jobs_only: bool,
 }
