@@ -2,7 +2,6 @@
 
 import getpass
 import json
-import shlex
 from datetime import UTC, datetime, timedelta
 
 import pytest

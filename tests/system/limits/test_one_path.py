@@ -6,11 +6,13 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from datetime import UTC, datetime
 
 import pytest
 from tiebeam import JobResult
 
 from lab.cluster import PATIENCE, QUICK_ELECTIONS, wait_for
+from lab.team import issue_permits
 from lab.watchers import metrics
 from limits.load import BATCH, Rpc
 from values.path_log import ABSENT, check_log
@@ -188,3 +190,29 @@ def test_changes_have_their_true_old_values_when_masters_die(cluster, kills):
     # So the undo meets a plain change that had others just before it.
     writes += run_batch(cluster, path, ["number"] * CLIENTS)
     check_writes(cluster, path, writes)
+
+
+@pytest.mark.parametrize("user", ["admin", "bob"])
+def test_overwrites_are_planned_while_an_earlier_one_awaits_its_majority(make_cluster, user):
+    cluster = make_cluster(3)
+    issue_permits(cluster)
+    cluster.client.config_set("app/web/port", 0)
+    clients = [cluster.connect(user) for _ in range(4)]
+    for client in clients:
+        client.config_get("app/web/port")
+    master = cluster.master()
+    followers = [node for node in cluster.nodes if node is not master]
+
+    def count_planned_early():
+        with ThreadPoolExecutor(len(clients)) as pool:
+            for node in followers:
+                node.pause()
+            calls = [pool.submit(it.config_set, "app/web/port", next(_numbers)) for it in clients]
+            time.sleep(0.3)
+            resumed = datetime.now(UTC)
+            for node in followers:
+                node.resume()
+            stages = [cluster.client.info(call.result().job_id)["stages"] for call in calls]
+        return sum(datetime.fromisoformat(it["finished"]) < resumed for it in stages)
+
+    wait_for("overwrites that share a round", lambda: count_planned_early() == len(clients))
