@@ -32,6 +32,7 @@ pytestmark = [pytest.mark.long, pytest.mark.released, pytest.mark.timeout(3600)]
 LIKELY_SECRETS = "a new value that looks like a secret is refused. Give `--secret` or `--plain`"
 BREAKS = {
     "access-permit": {"the whole test": LIKELY_SECRETS},
+    "api-json-rpc": {"the whole test": "That status now begins above 8 MiB"},
     "machines-troubleshooting": {"the whole test": LIKELY_SECRETS},
     "move-a-service": {
         "tiebeam config import export.json --format etcd --path app --dry-run": LIKELY_SECRETS
