@@ -257,7 +257,12 @@ fn the_commands_of_the_troubleshooting_page_succeed() {
 
 #[test]
 fn the_commands_of_the_security_and_monitoring_pages_succeed() {
-    run_pages(1, true, &["access.md", "security.md", "monitoring.md", "proxies.md"]);
+    run_pages(1, true, &["access.md", "security.md", "monitoring.md"]);
+}
+
+#[test]
+fn the_commands_of_the_proxies_page_succeed() {
+    run_pages(1, true, &["proxies.md"]);
 }
 
 #[test]
