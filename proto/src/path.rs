@@ -32,3 +32,32 @@ pub fn covers(above: &str, below: &str) -> bool {
 pub fn overlap(one: &str, other: &str) -> bool {
     covers(one, other) || covers(other, one)
 }
+
+/// The deepest path that covers all of these.
+pub fn common_ancestor<'a>(paths: impl IntoIterator<Item = &'a str>) -> &'a str {
+    let narrow = |mut common: &'a str, path| {
+        while !covers(common, path) {
+            common = common.rsplit_once('/').map_or("", |(parent, _)| parent);
+        }
+        common
+    };
+    paths.into_iter().reduce(narrow).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_common_ancestor_ends_at_a_whole_name() {
+        for (paths, expected) in [
+            (&[][..], ""),
+            (&["app/a/x"], "app/a/x"),
+            (&["app/a/x", "app/a"], "app/a"),
+            (&["app/a/x", "app/a/y", "app/a2/x"], "app"),
+            (&["app/a", "users/a"], ""),
+        ] {
+            assert_eq!(common_ancestor(paths.iter().copied()), expected, "{paths:?}");
+        }
+    }
+}

@@ -7,7 +7,6 @@
 use super::path::ConfigPath;
 use super::tree::{ConfigTree, TreeError, TreeNode};
 use std::sync::Arc;
-use tiebeam_proto::path::covers;
 use tiebeam_proto::record::{Change, ChangeOp};
 use tiebeam_proto::whole_floats::changes_only_type;
 
@@ -82,13 +81,7 @@ pub fn config_before_changes(
 
 /// The deepest path that covers all of these changes.
 pub fn common_ancestor(changes: &[Change]) -> &str {
-    let mut common = changes.first().map_or("", |change| change.path.as_str());
-    for change in changes {
-        while !covers(common, &change.path) {
-            common = common.rsplit_once('/').map_or("", |(parent, _)| parent);
-        }
-    }
-    common
+    tiebeam_proto::path::common_ancestor(changes.iter().map(|change| change.path.as_str()))
 }
 
 /// The changes at and below the path `at`. A change to an ancestor of `at` is reduced to the part

@@ -10,7 +10,7 @@ use super::{kinds, wording};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow::Continue;
 use tiebeam_proto::Kind;
-use tiebeam_proto::path::covers;
+use tiebeam_proto::path::{common_ancestor, covers};
 use tiebeam_proto::record::{Change, ChangeOp};
 use tiebeam_proto::timeline::{Seen, narrow_changes_to_path};
 
@@ -70,15 +70,6 @@ fn repeats(older: &Seen, newer: &Seen) -> bool {
         && older.change.iter().all(|it| it.op != ChangeOp::Remove)
 }
 
-/// The deepest path that covers all of these.
-fn common_parent(paths: &[String]) -> &str {
-    let mut parent = paths.first().map_or("", String::as_str);
-    while !paths.iter().all(|path| covers(parent, path)) {
-        parent = parent.rsplit_once('/').map_or("", |(above, _)| above);
-    }
-    parent
-}
-
 /// Whether the job has only written fields that the cluster keeps for itself.
 fn is_note(job: &Seen, canonical: &[u8]) -> bool {
     job.change.iter().all(wording::is_internal)
@@ -105,7 +96,7 @@ impl TimelineQuery<'_> {
                 paths.push(path.clone());
             }
         }
-        let parent = common_parent(&paths);
+        let parent = common_ancestor(paths.iter().map(String::as_str));
         if !self.sees_all || paths.is_empty() || self.source.parse_path(parent).is_none() {
             return Ok(());
         }
