@@ -127,8 +127,7 @@ impl Span {
             },
             name: query.name.clone(),
             node: query.node,
-            skips_value_jobs: query.skips_value_jobs,
-            value_jobs_of: query.value_jobs_of.clone(),
+            skipped_value_jobs: query.skipped_value_jobs.clone(),
             first_record: self.first,
             ..HistoryFilter::default()
         }

@@ -4,6 +4,27 @@ use crate::index_fields::{HistoryRecordIndexFields, HistoryRecordType, JobId};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::{Outcome, Stage, checkpoint};
 
+/// Which of the jobs that only write values a search leaves out.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum SkippedValueJobs {
+    #[default]
+    None,
+    All,
+    /// Those that made a revision, unless they are this user's.
+    OfOthersThan(String),
+}
+
+impl SkippedValueJobs {
+    fn contains(&self, facts: &HistoryRecordIndexFields) -> bool {
+        let is_named = match self {
+            SkippedValueJobs::None => false,
+            SkippedValueJobs::All => true,
+            SkippedValueJobs::OfOthersThan(user) => *user != facts.user && facts.revision.is_some(),
+        };
+        is_named && is_value_job(&facts.name)
+    }
+}
+
 /// The types of records that a search selects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum HistoryRecordTypeFilter {
@@ -89,10 +110,7 @@ pub struct HistoryFilter {
     /// Paths at, above or below one of which a job has changed something. This only skips blocks,
     /// so the caller must check the records.
     pub changed_paths: Vec<String>,
-    /// Whether to leave out the jobs that only write values.
-    pub skips_value_jobs: bool,
-    /// Leaves out the other users' jobs that have written values.
-    pub value_jobs_of: Option<String>,
+    pub skipped_value_jobs: SkippedValueJobs,
     /// The job kinds to match. An empty list matches all records.
     pub kinds: Vec<tiebeam_proto::Kind>,
     /// The types of records to match.
@@ -117,10 +135,7 @@ impl HistoryFilter {
             && self.job.as_deref().is_none_or(|job| is_about_job(facts, job))
             && self.user.as_ref().is_none_or(|user| *user == facts.user)
             && (self.device.is_none() || is_device_job(&facts.name) && !facts.is_read_job())
-            && !(self.skips_value_jobs && is_value_job(&facts.name))
-            && self.value_jobs_of.as_ref().is_none_or(|user| {
-                *user == facts.user || facts.revision.is_none() || !is_value_job(&facts.name)
-            })
+            && !self.skipped_value_jobs.contains(facts)
             && (self.kinds.is_empty()
                 || facts.job_id().and(facts.kind).is_some_and(|kind| self.kinds.contains(&kind)))
             && self.node.is_none_or(|node| facts.nodes.contains(&node))

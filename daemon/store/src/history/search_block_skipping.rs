@@ -3,7 +3,8 @@
 use super::block_summary::HistoryBlockSummary;
 use super::segment::index_writer::encode_term;
 use tiebeam_history::search_filter::{
-    HistoryFilter, HistoryRecordTypeFilter, is_device_job, is_value_job, may_match_event_name,
+    HistoryFilter, HistoryRecordTypeFilter, SkippedValueJobs, is_device_job, is_value_job,
+    may_match_event_name,
 };
 use tiebeam_proto::Outcome;
 
@@ -25,7 +26,8 @@ pub(super) fn may_match_block(
         && filter.name.as_ref().is_none_or(|name| summary.names.contains(&name.as_str()))
         && filter.user.as_ref().is_none_or(|name| user(name))
         && (filter.device.is_none() || summary.names.iter().any(|n| is_device_job(n)))
-        && !(filter.skips_value_jobs && summary.names.iter().all(|name| is_value_job(name)))
+        && !(filter.skipped_value_jobs == SkippedValueJobs::All
+            && summary.names.iter().all(|name| is_value_job(name)))
         && (filter.changed_paths.is_empty()
             || filter.changed_paths.iter().any(|path| summary.changed_paths.may_overlap(path)))
         && (visible_to.is_none_or(user) || filter.teams.iter().any(has_team))

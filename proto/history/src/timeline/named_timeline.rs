@@ -138,7 +138,7 @@ pub(super) fn scan(
         let before = TimelineQuery { until: Some(start), ..question.clone() };
         let is_wanted = |it: &Record| it.is_run() && subject.is_concerned(it);
         let mut filter = before.until_then();
-        filter.skips_value_jobs = subject.has_actions();
+        filter.skipped_value_jobs = subject.unrelated_value_jobs();
         let older = before.search_among(LOOK_BACK, filter, subject.needle(), 10, is_wanted)?;
         older.iter().for_each(|record| recent.add(record));
     }

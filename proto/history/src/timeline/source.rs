@@ -3,6 +3,7 @@
 //! of the history it covered.
 
 use super::subject::Subject;
+use crate::search_filter::SkippedValueJobs;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -46,10 +47,8 @@ pub struct TimelineScanFilter {
     pub name: Option<String>,
     /// Only jobs that involve this node.
     pub node: Option<u32>,
-    /// Whether the scan may skip the jobs that only write values.
-    pub skips_value_jobs: bool,
-    /// The scan may skip the other users' jobs that have written values.
-    pub value_jobs_of: Option<String>,
+    /// The scan may skip these.
+    pub skipped_value_jobs: SkippedValueJobs,
     /// If there are any, a scan of a path's changes may skip those that touch none of these.
     pub changed_parts: Vec<String>,
     /// Whether the scan may skip all but the caller's own jobs.

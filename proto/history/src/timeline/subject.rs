@@ -4,6 +4,7 @@ use super::kinds::{self, Kind};
 use super::query::TimelineQuery;
 use super::record::{Record, has_word, name_in};
 use super::source::TimelineError;
+use crate::search_filter::SkippedValueJobs;
 use serde_json::{Map, Value};
 use std::fmt;
 use tiebeam_proto::path::{escape, unescape};
@@ -66,6 +67,14 @@ impl Subject {
     /// Whether jobs act on the thing itself, and not only on its entry.
     pub(super) fn has_actions(&self) -> bool {
         [&kinds::DEVICE, &kinds::DATABASE].contains(&self.kind)
+    }
+
+    pub(super) fn unrelated_value_jobs(&self) -> SkippedValueJobs {
+        match self.has_actions() {
+            true => SkippedValueJobs::All,
+            false if *self.kind == kinds::USER => SkippedValueJobs::OfOthersThan(self.name.clone()),
+            false => SkippedValueJobs::None,
+        }
     }
 
     pub(super) fn title(&self, names: &Names) -> String {

@@ -3,7 +3,6 @@
 //! Events stay in memory, because outages are reconstructed from them. Of all other records, only
 //! the newest stay in memory, without their parameters and changes. Older records are only counted.
 
-use super::kinds;
 use super::query::{HistoryTimelineReport, TimelineQuery};
 use super::record::Record;
 use super::source::{HistoryScanCoverage, ScannedHistoryRecord, TimelineError, TimelineScanFilter};
@@ -112,8 +111,7 @@ impl HistoryTimelineScanResult {
             since: Some(since),
             until,
             own_jobs_only: question.sees_own_jobs_only(),
-            skips_value_jobs: subject.is_some_and(Subject::has_actions),
-            value_jobs_of: subject.filter(|it| *it.kind == kinds::USER).map(|it| it.name.clone()),
+            skipped_value_jobs: subject.map(Subject::unrelated_value_jobs).unwrap_or_default(),
             ..TimelineScanFilter::default()
         };
         let needles = [subject.map_or("", Subject::needle), r#""event":"#].map(Finder::new);

@@ -118,8 +118,7 @@ impl JobHistoryReader for ScriptEnvironment {
             },
             name: query.name.clone(),
             node: query.node,
-            skips_value_jobs: query.skips_value_jobs,
-            value_jobs_of: query.value_jobs_of.clone(),
+            skipped_value_jobs: query.skipped_value_jobs.clone(),
             ..HistoryFilter::default()
         };
         let is_wanted = |seen: &Seen| {
