@@ -214,6 +214,12 @@ impl RpcError {
             .hint("job_history lists your jobs")
     }
 
+    /// The error for a read that wants a secret in clear from a node without a master.
+    pub fn stale_secret() -> RpcError {
+        RpcError::new(ErrorCode::NoMaster, "this node has no master, so it reveals no secret")
+            .hint("call another node")
+    }
+
     /// The message followed by the hint, as one string.
     pub fn with_hint(&self) -> String {
         self.hint.iter().fold(self.message.clone(), |text, hint| format!("{text}; {hint}"))

@@ -8,7 +8,7 @@ use http::{HeaderValue, StatusCode};
 use serde_json::{Value, json};
 use tiebeam_proto::phrases::NOTHING_AT;
 use tiebeam_proto::record::{has_hidden_secret, is_hidden_secret};
-use tiebeam_proto::{ErrorCode, Params, RpcError};
+use tiebeam_proto::{Params, RpcError};
 
 pub(super) const FLAGS: [(&str, &str); 3] = [
     ("reveal", "the secrets in clear, and not their hashes"),
@@ -35,8 +35,7 @@ pub(super) async fn get(
     let entry = &read["paths"][path];
     if entry["hashes"].is_null() {
         if reveals && read["stale"] == true && has_hidden_secret(&entry["value"]) {
-            let why = "this node has no master, so it reveals no secret";
-            return Err(RpcError::new(ErrorCode::NoMaster, why).hint("call another node").into());
+            return Err(RpcError::stale_secret().into());
         }
         if is_raw && is_hidden_secret(&entry["value"]) {
             let error = RpcError::invalid("raw", format!("{path} is a secret"));

@@ -9,7 +9,7 @@ use serde_json::Value;
 use std::sync::{Arc, OnceLock};
 use tiebeam_core::config::keys::{self, Subtree, index_of};
 use tiebeam_core::{ConfigPath, State};
-use tiebeam_proto::{ErrorCode, RpcError, canonical};
+use tiebeam_proto::{RpcError, canonical};
 use tiebeamd_front::consul::{Key, KeyListing, KeyQuery};
 use tiebeamd_front::service_trait::RpcCallContext;
 use tokio::time::Instant;
@@ -54,8 +54,7 @@ impl KeyRead<'_> {
     fn check_reveal(&self, reading: &Reading, at: &ConfigPath) -> Result<(), RpcError> {
         secret_reveal::check_right(self.engine, self.call, &reading.state, at)?;
         if reading.is_stale {
-            let why = "this node has no master, so it reveals no secret";
-            return Err(RpcError::new(ErrorCode::NoMaster, why).hint("call another node"));
+            return Err(RpcError::stale_secret());
         }
         Ok(())
     }
