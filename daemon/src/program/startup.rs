@@ -170,7 +170,7 @@ impl DaemonStartupBuilder {
         let job_files = spawn_job_file_writer(&data, &settings, &history, &metrics.jobs_waiting)?;
         let volatile = ReadJobResultCache::new(identity.node_id, recovered.last_known_term());
         let replica = recovered.spawn_threads(&settings, parts).map_err(DaemonRunError::Replica)?;
-        let (inbox, peers_end) = (Box::new(replica.request_sender()), members.end);
+        let (sink, peers_end) = (Box::new(replica.request_sender()), members.end);
         let engine = Arc::new(Engine {
             space: Arc::new(crate::local::disk_space::DiskSpaceMonitor::new(&data)),
             file_store: Arc::new(tiebeamd_store::file_store::ContentAddressedFileStore::new(&data)),
@@ -185,8 +185,8 @@ impl DaemonStartupBuilder {
             settings: ArcSwap::from_pointee(settings),
             settings_file: Default::default(),
             keys,
+            proposer: Proposer::new(sink, identity.node_id, &applied, &metrics.jobs_waiting, stamp),
             applied,
-            proposer: Proposer::new(inbox, identity.node_id, metrics.jobs_waiting.clone(), stamp),
             cluster: members.cluster,
             members_facts: ArcSwap::default(),
             role: replica.subscribe_to_role(),

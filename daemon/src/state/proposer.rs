@@ -2,14 +2,15 @@
 //! or requests a read index.
 //!
 //! A proposal took effect if and only if the entry applied at the proposal's index has the
-//! proposal's term. This module adds the wall clock and the elapsed time to the proposal's header,
-//! and makes no decisions.
+//! proposal's term. This module adds the wall clock and the elapsed time to the proposal's header.
 
+use super::applied_state_publisher::AppliedStatePublisher;
 use crate::local::wall_clock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tiebeam_core::apply_effects::ApplyResult;
+use tiebeam_core::feature_level::LARGE_CALLS;
 use tiebeam_core::membership::{MemberChange, MemberRole};
 use tiebeam_core::raft_proposal::{Body, Proposal, RaftProposalHeader};
 use tiebeam_proto::time::Time;
@@ -17,6 +18,9 @@ use tiebeam_proto::{ErrorCode, RpcError};
 use tiebeam_replica::membership::RaftMemberChange;
 use tokio::sync::oneshot;
 
+/// The limit of an entry below [`LARGE_CALLS`]. An older node could not fetch the record of a
+/// larger one when it catches up.
+const EARLY_ENTRY_BYTES_MAX: usize = 8 << 20;
 /// Timeout for the result of a proposal or a read index.
 const RESULT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -144,6 +148,7 @@ pub trait RaftRequestSink: Send + Sync {
 pub struct Proposer {
     inbox: Box<dyn RaftRequestSink>,
     node: u32,
+    applied: Arc<AppliedStatePublisher>,
     stamp: Arc<ClusterClockDeltaTracker>,
     in_flight: Arc<AtomicU64>,
 }
@@ -163,10 +168,11 @@ impl Proposer {
     pub fn new(
         inbox: Box<dyn RaftRequestSink>,
         node: u32,
-        in_flight: Arc<AtomicU64>,
+        applied: &Arc<AppliedStatePublisher>,
+        in_flight: &Arc<AtomicU64>,
         stamp: Arc<ClusterClockDeltaTracker>,
     ) -> Proposer {
-        Proposer { inbox, node, stamp, in_flight }
+        Proposer { inbox, node, applied: applied.clone(), stamp, in_flight: in_flight.clone() }
     }
 
     fn new_proposal_header(&self) -> RaftProposalHeader {
@@ -199,6 +205,11 @@ impl Proposer {
         let elapsed_us = proposal.header.elapsed_us;
         let (reply, answer) = oneshot::channel();
         let payload = proposal.encode();
+        if payload.len() > EARLY_ENTRY_BYTES_MAX && self.applied.state().feature_level < LARGE_CALLS
+        {
+            self.stamp.refund_elapsed_us(elapsed_us);
+            return Err(ProposeError::TooLong);
+        }
         let proposed = PendingProposal { payload, proposal, reply, change };
         if !self.inbox.enqueue(LocalRaftRequest::Propose(Box::new(proposed))) {
             return Err(ProposeError::NotMaster);
@@ -244,6 +255,9 @@ impl Proposer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tiebeam_core::fixture::{config_set_submission, single_node_state};
+    use tiebeam_core::raft_proposal::{JobFunctionResult, SingleEntryJobProposal};
+    use tiebeam_proto::Outcome;
 
     /// An inbox that rejects every proposal as too busy.
     struct FullInbox;
@@ -256,10 +270,35 @@ mod tests {
         }
     }
 
+    fn busy_proposer(feature_level: u32, stamp: Arc<ClusterClockDeltaTracker>) -> Proposer {
+        let mut state = single_node_state();
+        state.feature_level = feature_level;
+        let applied = Arc::new(AppliedStatePublisher::new(state));
+        Proposer::new(Box::new(FullInbox), 11, &applied, &Arc::default(), stamp)
+    }
+
+    #[tokio::test]
+    async fn a_large_entry_needs_its_feature_level() {
+        for (level, bytes, expected) in [
+            (LARGE_CALLS - 1, 7 << 20, ProposeError::TooBusy),
+            (LARGE_CALLS - 1, 9 << 20, ProposeError::TooLong),
+            (LARGE_CALLS, 9 << 20, ProposeError::TooBusy),
+        ] {
+            let submission = config_set_submission(&single_node_state());
+            let plan = JobFunctionResult::unsuccessful(1, Outcome::Failed, "");
+            let output = Some(Arc::new("x".repeat(bytes).into()));
+            let plan = JobFunctionResult { output, ..plan };
+            let run = SingleEntryJobProposal { submission, plan, times: Default::default() };
+            let proposer = busy_proposer(level, Arc::default());
+            let refused = proposer.propose(Body::RunOnce(Box::new(run))).await;
+            assert_eq!(refused.err(), Some(expected), "{level} {bytes}");
+        }
+    }
+
     #[tokio::test]
     async fn elapsed_time_of_a_rejected_proposal_carries_over() {
         let stamp = Arc::new(ClusterClockDeltaTracker::default());
-        let proposer = Proposer::new(Box::new(FullInbox), 11, Arc::default(), stamp.clone());
+        let proposer = busy_proposer(LARGE_CALLS, stamp.clone());
         std::thread::sleep(Duration::from_millis(100));
         let refused = proposer.propose(Body::Audit(Vec::new())).await;
         assert_eq!(refused.err(), Some(ProposeError::TooBusy));
