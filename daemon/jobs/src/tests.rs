@@ -14,6 +14,7 @@ mod members;
 mod number_types;
 mod rollback;
 mod schema_refusals;
+mod templates;
 mod undo;
 mod users;
 mod values_property;
