@@ -1,5 +1,6 @@
 //! Says in plain words what a failed rule expects. Of the value, it quotes only keys.
 
+use jsonschema::JsonType;
 use jsonschema::error::{TypeKind, ValidationErrorKind as Kind};
 use serde_json::Value;
 
@@ -66,6 +67,11 @@ pub(crate) fn describe(kind: &Kind, value: Option<&Value>) -> String {
                 "`{}` is missing",
                 cut(property.as_str().unwrap_or_default(), |_| true)
             );
+        }
+        Kind::Type { kind: TypeKind::Single(JsonType::String) }
+            if value.is_some_and(|it| it.is_number() || it.is_boolean()) =>
+        {
+            "be of type string; put quotes around it, or give --string to `config set`".to_owned()
         }
         Kind::Type { kind: TypeKind::Single(one) } => format!("be of type {one}"),
         Kind::Type { kind: TypeKind::Multiple(all) } => {

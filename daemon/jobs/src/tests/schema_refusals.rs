@@ -36,6 +36,8 @@ fn a_refusal_says_what_is_expected() {
         json!([{"enum": Vec::from_iter(1..=22)}, "canary", "19, 20, and 2 more"]),
         json!([{"const": "on"}, "canary", "it must be \"on\""]),
         json!([{"type": "integer"}, "canary", "it must be of type integer"]),
+        json!([{"type": "string"}, 8080, "or give --string to `config set`"]),
+        json!([{"type": "string"}, ["canary"], "it must be of type string"]),
         json!([{"minimum": 1024}, 80, "it must be at least 1024"]),
         json!([{"exclusiveMaximum": 1}, 1, "it must be less than 1"]),
         json!([{"minLength": 1}, "", "it must not be empty"]),
