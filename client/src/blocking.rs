@@ -76,20 +76,20 @@ impl Client {
     }
 
     /// See [`crate::Client::upload`].
-    pub fn upload(
+    pub fn upload<'a>(
         &self,
         from: &std::path::Path,
-        to: &str,
+        to: impl Into<crate::Destination<'a>>,
         progress: impl Fn(u64, Option<u64>),
     ) -> Result<u64, Error> {
         self.block_on(self.inner.upload(from, to, progress))
     }
 
     /// See [`crate::Client::upload_stream`].
-    pub fn upload_stream(
+    pub fn upload_stream<'a>(
         &self,
         from: std::fs::File,
-        to: &str,
+        to: impl Into<crate::Destination<'a>>,
         progress: impl Fn(u64, Option<u64>),
     ) -> Result<u64, Error> {
         self.block_on(self.inner.upload_stream(from, to, progress))

@@ -36,6 +36,21 @@ const COPY_WAIT: Duration = Duration::from_secs(60);
 /// to verify the file or fetch it from another node, and a file can have 16 GiB.
 const DOWNLOAD_HEAD_WAIT: Duration = Duration::from_secs(600);
 
+/// Where an upload goes, and why. A `&str` converts to one without a reason.
+#[derive(Clone, Copy, Debug)]
+pub struct Destination<'a> {
+    /// `BUCKET/PATH`.
+    pub path: &'a str,
+    /// The reason, which is kept in the job's record.
+    pub reason: Option<&'a str>,
+}
+
+impl<'a, T: AsRef<str> + ?Sized> From<&'a T> for Destination<'a> {
+    fn from(path: &'a T) -> Destination<'a> {
+        Destination { path: path.as_ref(), reason: None }
+    }
+}
+
 /// A request body that reads a file, and counts its bytes.
 struct FileUploadBody {
     file: tokio::fs::File,
@@ -79,12 +94,14 @@ impl Client {
         &self,
         node: &NodeAddress,
         method: Method,
-        path: &str,
+        Destination { path, reason }: Destination<'_>,
         body: RequestBody,
     ) -> Result<Response<Incoming>, Error> {
+        let escape = |text| utf8_percent_encode(text, ESCAPED);
+        let query = reason.map(|text| format!("?reason={}", escape(text))).unwrap_or_default();
         let mut call = http::Request::builder()
             .method(method)
-            .uri(format!("/files/{}", utf8_percent_encode(path, ESCAPED)))
+            .uri(format!("/files/{}{query}", escape(path)))
             .header(http::header::USER_AGENT, USER_AGENT);
         if let Some(login) = self.caller.authorization_header()? {
             call = call.header(AUTHORIZATION, login);
@@ -145,7 +162,7 @@ impl Client {
         &self,
         node: &NodeAddress,
         body: FileUploadBody,
-        to: &str,
+        to: Destination<'_>,
         progress: &impl Fn(u64, Option<u64>),
     ) -> Result<u64, Error> {
         let counter = body.sent.clone();
@@ -179,12 +196,13 @@ impl Client {
     /// # Errors
     /// [`Error::Transfer`] if the cluster refuses the file. After [`Error::Unreachable`] the file
     /// is stored either completely or not at all, and the upload can be repeated.
-    pub async fn upload(
+    pub async fn upload<'a>(
         &self,
         from: &Path,
-        to: &str,
+        to: impl Into<Destination<'a>>,
         progress: impl Fn(u64, Option<u64>),
     ) -> Result<u64, Error> {
+        let to = to.into();
         let unreadable = |source: io::Error| Error::File {
             what: "file",
             path: from.to_owned(),
@@ -215,10 +233,10 @@ impl Client {
     ///
     /// # Errors
     /// As for [`Client::upload`].
-    pub async fn upload_stream(
+    pub async fn upload_stream<'a>(
         &self,
         from: impl Into<tokio::fs::File>,
-        to: &str,
+        to: impl Into<Destination<'a>>,
         progress: impl Fn(u64, Option<u64>),
     ) -> Result<u64, Error> {
         let ping = |node: NodeAddress| async move {
@@ -226,7 +244,7 @@ impl Client {
         };
         let node = self.try_each_node(ping).await?;
         let body = FileUploadBody { file: from.into(), bytes: None, sent: Arc::default() };
-        self.upload_to_node(&node, body, to, &progress).await
+        self.upload_to_node(&node, body, to.into(), &progress).await
     }
 
     /// Writes the file `from`, which is `BUCKET/PATH`, to `to`, and returns its size. `progress`
@@ -243,8 +261,12 @@ impl Client {
     ) -> Result<u64, Error> {
         let open = |node: NodeAddress| async move {
             self.caller.http_get(&node, "/health/live").await?;
-            let request =
-                self.send_bucket_file_request(&node, Method::GET, from, RequestBody::default());
+            let request = self.send_bucket_file_request(
+                &node,
+                Method::GET,
+                from.into(),
+                RequestBody::default(),
+            );
             let response = tokio::time::timeout(DOWNLOAD_HEAD_WAIT, request).await;
             Ok((response.map_err(|late| unreachable_error(&node, late))??, node))
         };

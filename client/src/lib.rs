@@ -131,6 +131,7 @@ pub use config_values::Watch;
 pub use error::Error;
 pub use event_stream::{Event, EventFilter, EventStream, JobsFilter};
 pub use exec_result::ExecResult;
+pub use file_transfer::Destination;
 pub use follow_values::{FollowOptions, ValueStream};
 pub use history_export::{ExportPage, HistoryCounts};
 pub use history_pages::{HistoryPage, HistoryPages};

@@ -89,9 +89,15 @@ fn parse_request(
     let bad_request = |text| BucketEndpointErrorResponse::new(StatusCode::BAD_REQUEST, text);
     let path = percent_decode_str(encoded_path).decode_utf8();
     let path = path.map_err(|_| bad_request("a path must be UTF-8"))?;
-    if operation != FileBucketHttpOperation::Read && parts.uri.query().is_some() {
-        return Err(bad_request("write a `?` in a file's name as %3F"));
-    }
+    let query = parts.uri.query().filter(|_| operation != FileBucketHttpOperation::Read);
+    let query = query.map(|text| Vec::from_iter(form_urlencoded::parse(text.as_bytes())));
+    let reason = match query.as_deref() {
+        None => None,
+        Some([(name, text)]) if name == "reason" => Some(text.to_string()),
+        Some(_) => {
+            return Err(bad_request("only `reason` may follow `?`; write a name's `?` as %3F"));
+        }
+    };
     if parts.headers.contains_key(CONTENT_RANGE) {
         return Err(bad_request("an upload cannot be resumed; send the whole file"));
     }
@@ -115,6 +121,7 @@ fn parse_request(
     Ok(IncomingFileBucketHttpRequest {
         if_match: tags(IF_MATCH),
         if_none_match: tags(IF_NONE_MATCH),
+        reason,
         operation,
         path: path.into_owned(),
         credentials,

@@ -31,6 +31,8 @@ pub struct IncomingFileBucketHttpRequest {
     /// The headers `If-Match` and `If-None-Match`.
     pub if_match: Option<String>,
     pub if_none_match: Option<String>,
+    /// The reason for an upload or a deletion. It is not validated.
+    pub reason: Option<String>,
     pub credentials: Option<RequestCredentials>,
     /// The scheme of the `Authorization` header, for the job's history record.
     pub scheme: Option<&'static str>,

@@ -10,6 +10,7 @@ import pytest
 
 from lab.buckets import BUCKETFS_PORT, READER, WRITER, copy_of
 from lab.cluster import PATIENCE, program
+from lab.records import wait_for_record
 from lab.seeds import dice
 from lab.shell import Shell
 
@@ -103,6 +104,24 @@ def test_the_command_line(cluster, bucket, tmp_path):
         )
     assert (tmp_path / name).read_bytes() == content
     assert sorted(os.listdir(tmp_path)) == [name, "out"]
+
+
+def test_an_upload_has_its_reason(cluster, bucket, tmp_path):
+    def recorded(name):
+        job = cluster.output("file_get", path=f"{bucket}/{name}")["job"]
+        return cluster.client.info(wait_for_record(cluster, job)).get("reason")
+
+    reason = "größer & 5% #1?\na+b=c"
+    (tmp_path / "file").write_text("x")
+    cluster.cli("bucket", "put", tmp_path / "file", bucket, "--reason", reason)
+    cluster.cli("bucket", "put", "-", f"{bucket}/piped", "--reason", reason, stdin="x")
+    cluster.client.upload(b"x", f"{bucket}/python", reason=reason)
+    cluster.client.upload(b"x", f"{bucket}/a?reason=b")
+    names = ["file", "piped", "python", "a?reason=b"]
+    assert [recorded(name) for name in names] == [reason, reason, reason, None]
+    line = ["bucket", "put", tmp_path / "file", f"{bucket}/long", "--reason", "x" * 5000]
+    assert "`reason` may have 4096 bytes" in cluster.cli(*line, check=False).stderr
+    assert f"{bucket}/long" not in cluster.cli("bucket", "ls", bucket).stdout
 
 
 def test_the_socket_takes_uploads(cluster, bucket):

@@ -248,13 +248,15 @@ class Calls(HistoryCalls):
 
     # Files
 
-    def upload(self, source: PathText | bytes | IO[bytes], to: str) -> Steps[int]:
+    def upload(
+        self, source: PathText | bytes | IO[bytes], to: str, *, reason: str | None = None
+    ) -> Steps[int]:
         """Stores a local file, bytes or an open file as `BUCKET/PATH`, and returns the size.
 
         The cluster has the whole file afterwards, or still the old one. Raises `TransferRefused`.
         """
         with open_source(source) as file:
-            upload = Upload(to, file)
+            upload = Upload(to, file, reason)
             # A short call first passes over a node that hangs, and renews an expired login.
             yield from self.job_list()
             call = Call("upload", (), Resend.FREELY, TRANSFER_WAIT_S, transfer=upload)

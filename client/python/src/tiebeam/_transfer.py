@@ -30,10 +30,10 @@ def _url_path(path: str) -> str:
 class Upload:
     """Reads a file from its present position, once for each attempt."""
 
-    def __init__(self, path: str, file: IO[bytes]) -> None:
+    def __init__(self, path: str, file: IO[bytes], reason: str | None) -> None:
         if isinstance(file.read(0), str):
             raise TypeError("open the file in binary mode")
-        self.path = _url_path(path)
+        self.path = _url_path(path) + (f"?reason={quote(reason)}" if reason else "")
         self.size = 0
         self._file = file
         self._start = file.tell() if file.seekable() else None

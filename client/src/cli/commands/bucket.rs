@@ -1,13 +1,13 @@
 //! `tiebeam bucket`: uploads, downloads, lists and deletes the files of buckets.
 
 use super::subcommand_trait::RunnableSubcommand;
-use crate::StartOptions;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::list_formats::CliOutputFormat;
 use crate::cli::output::output_settings::{OutputSettings, TextColour};
 use crate::cli::output::sizes_and_transfer_bar::{TransferProgressBar, format_bytes};
 use crate::cli::session::CliSession;
+use crate::{Destination, StartOptions};
 use serde_json::{Value, json};
 use std::fs::{self, File};
 use std::os::fd::AsFd;
@@ -34,6 +34,9 @@ enum FileBucketSubcommand {
         /// /
         #[arg(value_name = "BUCKET/PATH")]
         to: String,
+        /// The reason, which is kept in the record
+        #[arg(long, value_name = "TEXT")]
+        reason: Option<String>,
     },
     /// Download a file, and verify its SHA-256
     Get {
@@ -64,7 +67,9 @@ enum FileBucketSubcommand {
 impl RunnableSubcommand for BucketCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         match self.below {
-            FileBucketSubcommand::Put { from, to } => put(session, &from, &to)?,
+            FileBucketSubcommand::Put { from, to, reason } => {
+                put(session, &from, &to, reason.as_deref())?
+            }
             FileBucketSubcommand::Get { from, to } => get(session, &from, &to)?,
             FileBucketSubcommand::Ls { prefix: None } => list_buckets(session)?,
             FileBucketSubcommand::Ls { prefix: Some(prefix) } => list_files(session, &prefix)?,
@@ -81,21 +86,27 @@ fn print_transferred_size(session: &CliSession, path: &str, bytes: u64) -> Resul
     }
 }
 
-fn put(session: &mut CliSession, from: &Path, to: &str) -> Result<(), CliError> {
+fn put(
+    session: &mut CliSession,
+    from: &Path,
+    to: &str,
+    reason: Option<&str>,
+) -> Result<(), CliError> {
     let is_stdin = from == Path::new("-");
     let path = match from.file_name().and_then(|name| name.to_str()).filter(|_| !is_stdin) {
         _ if to.contains('/') && !to.ends_with('/') => to.to_owned(),
         Some(name) => format!("{}/{name}", to.trim_end_matches('/')),
         None => return Err(CliError::usage_with_hint("the file has no name", "give BUCKET/PATH")),
     };
+    let to = Destination { path: &path, reason };
     let bar = TransferProgressBar::new("copying to the other nodes");
     let progress = |done, total| bar.update(done, total);
     let bytes = if is_stdin {
         let unreadable = |source| CliError::File { what: "read", path: from.to_owned(), source };
         let stdin = std::io::stdin().as_fd().try_clone_to_owned().map_err(unreadable)?;
-        session.client()?.upload_stream(stdin.into(), &path, progress)?
+        session.client()?.upload_stream(stdin.into(), to, progress)?
     } else {
-        session.client()?.upload(from, &path, progress)?
+        session.client()?.upload(from, to, progress)?
     };
     drop(bar);
     print_transferred_size(session, &path, bytes)

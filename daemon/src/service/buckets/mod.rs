@@ -94,6 +94,7 @@ pub(super) async fn handle_request(
     }
     let precondition =
         FilePrecondition { if_match: request.if_match, if_none_match: request.if_none_match };
+    let change = upload_and_delete::FileChange { precondition, reason: request.reason };
     match request.operation {
         _ if path.is_empty() => Ok(downloads::list_buckets(&state)),
         _ if !state.has_bucket(bucket) => Err(no_bucket_error(bucket)),
@@ -106,10 +107,10 @@ pub(super) async fn handle_request(
             downloads::open_file(&engine, &state, &path, limits, request.call.stop).await
         }
         FileBucketHttpOperation::Upload => {
-            upload_and_delete::upload(&engine, request.call, &path, &precondition, body).await
+            upload_and_delete::upload(&engine, request.call, &path, &change, body).await
         }
         FileBucketHttpOperation::Delete => {
-            upload_and_delete::delete(&engine, &request.call, &path, &precondition).await
+            upload_and_delete::delete(&engine, &request.call, &path, &change).await
         }
     }
 }

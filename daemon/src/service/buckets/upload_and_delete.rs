@@ -21,6 +21,7 @@ use std::time::Duration;
 use tiebeam_core::bucket_files::{BucketFileValidationError, FILE_BYTES_MAX, FileDigestAndSize};
 use tiebeam_core::feature_level::SITE_SAFETY;
 use tiebeam_core::file_digest::FileDigest;
+use tiebeam_core::job::call_validation::CallOptions;
 use tiebeam_jobs::FilePrecondition;
 use tiebeam_proto::outcome::UNFINISHED;
 use tiebeam_proto::{ErrorCode, Outcome, Params, ResultObject, RpcError};
@@ -129,17 +130,28 @@ async fn wait_for_master(engine: &Engine) -> Result<(), BucketEndpointErrorRespo
     })
 }
 
-/// Checks a precondition early, and returns it as the parameters by which the job checks it again
-/// under the file's lock. An older master would refuse those parameters.
-fn precondition_params(
+/// What the caller says of an upload or a deletion.
+pub(super) struct FileChange {
+    pub precondition: FilePrecondition,
+    pub reason: Option<String>,
+}
+
+/// Checks the change before its bytes arrive, and returns its job's options. The job checks the
+/// precondition again under the file's lock. An older master would refuse those parameters.
+fn job_options(
     engine: &Engine,
     path: &str,
-    precondition: &FilePrecondition,
+    FileChange { precondition, reason }: &FileChange,
 ) -> Result<Value, BucketEndpointErrorResponse> {
     let state = engine.applied.state();
     let failed = |why| BucketEndpointErrorResponse::new(StatusCode::PRECONDITION_FAILED, why);
     precondition.check(&state, path).map_err(failed)?;
-    Ok(if state.feature_level >= SITE_SAFETY { json!(precondition) } else { json!({}) })
+    let params = if state.feature_level >= SITE_SAFETY { json!(precondition) } else { json!({}) };
+    let options = json!({"params": params, "reason": reason});
+    CallOptions::parse(&options).map_err(|error| {
+        BucketEndpointErrorResponse::new(StatusCode::BAD_REQUEST, error.with_hint())
+    })?;
+    Ok(options)
 }
 
 /// Runs `file_put` or `file_delete` on the master, then waits until the reachable members have
@@ -149,12 +161,13 @@ async fn run_file_job(
     call: &RpcCallContext,
     job: &str,
     path: &str,
-    mut params: Value,
+    mut options: Value,
 ) -> Result<BucketHttpReply, BucketEndpointErrorResponse> {
-    params["path"] = json!(path);
+    options["params"]["path"] = json!(path);
     let request_id =
         engine.keys.cluster.generate_nonce().map_err(BucketEndpointErrorResponse::unavailable)?;
-    let arguments = vec![json!(job), json!({"params": params, "request_id": request_id})];
+    options["request_id"] = json!(request_id);
+    let arguments = vec![json!(job), options];
     let mut attempts = 1;
     let answer = loop {
         let arguments = Params::Positional(arguments.clone());
@@ -196,12 +209,12 @@ pub(super) async fn upload(
     engine: &Arc<Engine>,
     mut call: RpcCallContext,
     path: &str,
-    precondition: &FilePrecondition,
+    change: &FileChange,
     body: &mut IncomingBucketUploadBody,
 ) -> Result<BucketHttpReply, BucketEndpointErrorResponse> {
     let announced = body.content_length().unwrap_or(0);
     engine.applied.state().check_bucket_upload(path, announced).map_err(file_put_error_to_http)?;
-    let mut params = precondition_params(engine, path, precondition)?;
+    let mut options = job_options(engine, path, change)?;
     if !fetch::has_room_for(engine, announced) {
         return Err(store_error_to_http(FetchError::DiskFull));
     }
@@ -231,9 +244,9 @@ pub(super) async fn upload(
     };
     let content = call.stop.run_until_cancelled(store).await.ok_or_else(stopping_error)??;
     Arc::make_mut(&mut call.facts).bytes = content.bytes;
-    params["sha256"] = json!(content.sha256);
-    params["bytes"] = json!(content.bytes);
-    run_file_job(engine, &call, "file_put", path, params).await.map_err(|error| {
+    options["params"]["sha256"] = json!(content.sha256);
+    options["params"]["bytes"] = json!(content.bytes);
+    run_file_job(engine, &call, "file_put", path, options).await.map_err(|error| {
         // The `file_put` job may have failed because the bucket changed during the upload, for
         // example because the bucket was deleted. Validate the upload against the current state
         // again. If that fails, its error gives the client a more specific HTTP status than the
@@ -247,8 +260,8 @@ pub(super) async fn delete(
     engine: &Arc<Engine>,
     call: &RpcCallContext,
     path: &str,
-    precondition: &FilePrecondition,
+    change: &FileChange,
 ) -> Result<BucketHttpReply, BucketEndpointErrorResponse> {
-    let params = precondition_params(engine, path, precondition)?;
-    run_file_job(engine, call, "file_delete", path, params).await
+    let options = job_options(engine, path, change)?;
+    run_file_job(engine, call, "file_delete", path, options).await
 }
