@@ -75,6 +75,15 @@ impl Client {
         self.block_on(self.inner.call(method, params, repeatable))
     }
 
+    #[cfg(feature = "cli")]
+    pub(crate) fn value_at(
+        &self,
+        path: &str,
+        revision: Option<u64>,
+    ) -> Result<Option<Value>, Error> {
+        self.block_on(self.inner.value_at(path, revision))
+    }
+
     /// See [`crate::Client::upload`].
     pub fn upload<'a>(
         &self,

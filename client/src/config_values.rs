@@ -24,6 +24,10 @@ pub(crate) fn type_error<T>(of: &str) -> impl FnOnce(serde_json::Error) -> Error
     }
 }
 
+fn is_absent(error: &Error) -> bool {
+    matches!(error, Error::Job(result) if result.result_desc.starts_with(NOTHING_AT))
+}
+
 impl Client {
     /// Runs a job as [`Client::run`] does, and returns its output.
     ///
@@ -45,10 +49,25 @@ impl Client {
     /// [`Error::Job`] for an absent value that `T` cannot hold, and [`Error::Type`].
     pub async fn config_get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
         match self.output("config_get", json!({"path": path}), &StartOptions::volatile()).await {
-            Err(Error::Job(result)) if result.result_desc.starts_with(NOTHING_AT) => {
-                T::deserialize(Value::Null).map_err(|_| Error::Job(result))
-            }
+            Err(error) if is_absent(&error) => T::deserialize(Value::Null).map_err(|_| error),
             value => serde_json::from_value(value?).map_err(type_error::<T>(path)),
+        }
+    }
+
+    /// The present value at `path`, or that of a revision. Only an absent one is `None`.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn value_at(
+        &self,
+        path: &str,
+        revision: Option<u64>,
+    ) -> Result<Option<Value>, Error> {
+        let mut params = json!({"path": path});
+        if let Some(revision) = revision {
+            params["revision"] = revision.into();
+        }
+        match self.output("config_get", params, &StartOptions::volatile()).await {
+            Err(error) if is_absent(&error) => Ok(None),
+            value => value.map(Some),
         }
     }
 

@@ -13,6 +13,7 @@ from lab.records import wait_for_record
 from lab.seeds import dice
 from lab.watchers import metrics
 from limits.load import make_changes
+from values.layers import Layers
 
 HISTORY_BYTES_MAX = 64 << 20
 SMALL_HISTORY = {"history.bytes_max": "64MiB", "history.job_files": False}
@@ -73,18 +74,37 @@ def stalled_snapshot(node):
         tracer.wait(PATIENCE)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("fault", [contextlib.nullcontext, stalled_snapshot])
-def test_the_limit_holds_for_changes(make_cluster, fault):
-    cluster, generator = make_cluster(settings=SMALL_HISTORY), dice()
+def overflow_history(cluster):
+    generator = dice()
 
     def is_cut_after_a_change():
         cluster.client.config_set("app/large", noise(generator))
         return metrics(cluster, cluster.nodes[0])["history_floor"]
 
+    wait_for("the oldest changes are deleted", is_cut_after_a_change)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("fault", [contextlib.nullcontext, stalled_snapshot])
+def test_the_limit_holds_for_changes(make_cluster, fault):
+    cluster = make_cluster(settings=SMALL_HISTORY)
     with fault(cluster.nodes[0]):
-        wait_for("the oldest changes are deleted", is_cut_after_a_change)
+        overflow_history(cluster)
     wait_until_history_fits(cluster)
+
+
+@pytest.mark.long
+def test_a_holder_promotes_although_the_earlier_changes_are_deleted(make_cluster, tmp_path):
+    cluster = make_cluster(settings=SMALL_HISTORY)
+    chat = Layers(cluster)
+    (token := tmp_path / "token").write_text(chat.token)
+    may = ["config_set", "config_log"]
+    cluster.output("permit_issue", to=chat.name, may=may, paths=[chat.path])
+    overflow_history(cluster)
+    change = cluster.client.config_set(f"{chat.staging}/workers", 2).revision
+    paths = ["--from", chat.staging, "--to", chat.prod]
+    shown = cluster.cli("--token-file", token, "config", "promote", change, *paths, "--yes").stdout
+    assert shown == f"+ {chat.prod}/workers: 2\n"
 
 
 def test_a_metric_follows_the_job_files(make_cluster):

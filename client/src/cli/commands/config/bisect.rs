@@ -1,19 +1,16 @@
 //! `tiebeam config bisect`: finds the first revision that a test program rejects.
 
 use super::edit::write_temp_file;
-use super::params_without_nulls;
 use super::revision::{Revision, revision_of};
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::output_settings::OutputSettings;
 use crate::cli::session::CliSession;
-use crate::{Error, StartOptions};
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::ops::RangeInclusive;
 use std::process::{Command, Stdio};
 use tiebeam_proto::jobfile;
-use tiebeam_proto::phrases::NOTHING_AT;
 use tiebeam_proto::record::Change;
 use tiebeam_proto::timeline::narrow_changes_to_path;
 
@@ -53,10 +50,6 @@ enum ConfigBisectVerdict {
 
 /// Options for a read that leaves no history record. A bisection makes many reads, which would
 /// clutter the history.
-fn volatile() -> StartOptions {
-    StartOptions { volatile: true, ..StartOptions::default() }
-}
-
 fn failed(message: String, hint: &str) -> CliError {
     CliError::Failed { message, hint: Some(hint.to_owned()) }
 }
@@ -106,13 +99,8 @@ impl ConfigBisectCommand {
         session: &mut CliSession,
         revision: u64,
     ) -> Result<ConfigBisectVerdict, CliError> {
-        let params =
-            params_without_nulls([("path", json!(self.path)), ("revision", json!(revision))]);
-        let value = match session.client()?.run("config_get", params, &volatile()) {
-            Ok(result) => result.result_output.unwrap_or_default(),
-            Err(Error::Job(result)) if result.result_desc.contains(NOTHING_AT) => Value::Null,
-            Err(error) => return Err(error.into()),
-        };
+        let path = self.path.as_deref().unwrap_or_default();
+        let value = session.client()?.value_at(path, Some(revision))?.unwrap_or_default();
         let file = write_temp_file(&jobfile::yaml(&value))?;
         let program = &self.program[0];
         let status = Command::new(program)

@@ -4,14 +4,13 @@ use super::preview_and_apply::confirm_and_run_without_revision;
 use super::revision::revision_of;
 use super::secret_flags::SecretFlags;
 use super::{layers, run_job, undo};
+use crate::StartOptions;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::session::CliSession;
-use crate::{Error, StartOptions};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
-use tiebeam_proto::path::{covers, overlap};
-use tiebeam_proto::phrases::NOTHING_AT;
+use tiebeam_proto::path::{common_ancestor, covers, overlap};
 use tiebeam_proto::record::{has_hidden_secret, is_hidden_secret};
 
 /// Make a change again at another path, such as one of staging in production
@@ -55,28 +54,12 @@ fn refusal(message: String, hint: &str) -> CliError {
     CliError::Failed { message, hint: Some(hint.to_owned()) }
 }
 
-fn value_at(
-    session: &mut CliSession,
-    path: &str,
-    revision: u64,
-) -> Result<Option<Value>, CliError> {
-    let params = json!({"path": path, "revision": revision});
-    match session.client()?.run("config_get", params, &StartOptions::volatile()) {
-        Err(Error::Job(result)) if result.result_desc.starts_with(NOTHING_AT) => Ok(None),
-        result => Ok(Some(result?.result_output.unwrap_or_default())),
-    }
-}
-
-/// The deepest map that has all the values that a job has changed.
-fn changed_map(session: &mut CliSession, job: &Value) -> Result<String, CliError> {
+/// The deepest path that has all the values that a job has changed.
+fn changed_path(session: &mut CliSession, job: &Value) -> Result<String, CliError> {
     let record = session.client()?.call("job_info", json!([job]), true)?;
     let changes = record["change"].as_array().into_iter().flatten();
     let paths = changes.filter_map(|it| it["path"].as_str()).filter(|it| covers("app", it));
-    let paths = Vec::from_iter(paths);
-    let first = paths.first().copied().unwrap_or_default();
-    let mut parents = first.rmatch_indices('/').map(|(end, _)| &first[..end]);
-    let has_all = |parent: &&str| paths.iter().all(|it| covers(parent, it));
-    Ok(parents.find(has_all).unwrap_or("app").to_owned())
+    Ok(common_ancestor(paths).to_owned())
 }
 
 /// What a revision has changed in the paths that the caller may read. Its job may be hidden from
@@ -86,17 +69,18 @@ fn changes_of(session: &mut CliSession, revision: u64) -> Result<Changes, CliErr
     let own = Vec::from_iter(own.iter().filter_map(Value::as_str));
     let mut changes = Changes::new();
     for root in if own.is_empty() { &["app"] } else { own.as_slice() } {
-        let params = json!({"path": root, "before": revision.saturating_add(1), "limit": 2});
+        let params = json!({"path": root, "before": revision.saturating_add(1), "limit": 1});
         let log = run_job(session, "config_log", params, &StartOptions::volatile())?;
         let log = log.result_output.unwrap_or_default();
         if revision_of(&log[0]) != revision {
             continue;
         }
-        let has_record = own.is_empty() && log[0]["job"].is_string();
+        let has_record = own.is_empty() && log[0]["job"] != "";
         let root =
-            &if has_record { changed_map(session, &log[0]["job"])? } else { (*root).to_owned() };
-        let old = value_at(session, root, revision_of(&log[1]).max(1))?;
-        let sides = [old, value_at(session, root, revision)?];
+            &if has_record { changed_path(session, &log[0]["job"])? } else { (*root).to_owned() };
+        let client = session.client()?;
+        let old = client.value_at(root, Some(revision.saturating_sub(1).max(1)))?;
+        let sides = [old, client.value_at(root, Some(revision))?];
         for (keys, values) in
             layers::differences(sides.each_ref().map(|it| it.as_ref().map(|it| [it; 2])))
         {

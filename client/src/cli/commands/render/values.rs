@@ -4,14 +4,13 @@ use super::report::Report;
 use crate::cli::output::cli_error::CliError;
 use crate::event_stream::POLL;
 use crate::values::{ByPath, Reading};
-use crate::{Client, Error, ErrorCode, StartOptions, Values};
+use crate::{Client, Error, ErrorCode, Values};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::limits::VALUES_PATHS_MAX;
 use tiebeam_proto::path::{escape, unescape};
-use tiebeam_proto::phrases::NOTHING_AT;
 use tiebeam_proto::record::is_hidden_secret;
 use tiebeam_proto::rollout::{Origin, values_version};
 
@@ -25,13 +24,6 @@ type Hashes = Vec<(String, Value)>;
 /// takes. Each one adds two records to the history, so it is repeated only if a secret has changed.
 #[derive(Default)]
 pub(crate) struct Secrets(BTreeMap<String, (Hashes, Value)>);
-
-async fn get(client: &Client, path: &str) -> Result<Option<Value>, Error> {
-    match client.run("config_get", json!({"path": path}), &StartOptions::volatile()).await {
-        Err(Error::Job(result)) if result.result_desc.starts_with(NOTHING_AT) => Ok(None),
-        result => Ok(Some(result?.result_output.unwrap_or_default())),
-    }
-}
 
 fn permit_hint(path: &str) -> String {
     format!("the user needs a permit for config_get on {path}")
@@ -193,7 +185,8 @@ async fn fetch(client: &Client, paths: &[String]) -> Result<ByPath, Error> {
         let before = std::mem::take(&mut values);
         for path in paths {
             let hint = permit_hint(path);
-            let value = get(client, path).await.map_err(|error| explain_refusal(error, hint))?;
+            let value =
+                client.value_at(path, None).await.map_err(|error| explain_refusal(error, hint))?;
             values.insert(path.clone(), value);
         }
         if before == values {
@@ -248,7 +241,7 @@ impl Secrets {
                 let hint = format!("{path} has a secret, so the permit needs `reveal: true`");
                 let plain =
                     client.config_reveal(path).await.map_err(|it| explain_refusal(it, hint))?;
-                if hashes(&get(client, path).await?.unwrap_or_default(), "") != wanted {
+                if hashes(&client.value_at(path, None).await?.unwrap_or_default(), "") != wanted {
                     let message = format!("a secret in {path} has changed while it was read");
                     return Err(CliError::Failed { message, hint: Some("try again".to_owned()) });
                 }
