@@ -227,6 +227,18 @@ def test_a_promoted_delete_takes_no_secret_with_it(cluster, admin, chat, shell):
         assert revealed(cluster, chat.secret) == password
 
 
+def test_a_holders_diff_shows_the_last_change_of_their_paths(cluster, admin, chat, tmp_path):
+    (token := tmp_path / "token").write_text(chat.token)
+    may = ["config_log", "config_diff"]
+    cluster.output("permit_issue", to=chat.name, may=may, paths=[chat.staging, chat.prod])
+    admin.config_set(f"{chat.prod}/workers", 1)
+    admin.config_set(f"{chat.staging}/workers", 2)
+    admin.config_set(other := f"{chat.base}/workers", 3)
+    shown = cluster.cli("--token-file", token, "config", "diff").stdout
+    assert shown == f"+ {chat.staging}/workers: 2\n"
+    assert cluster.cli("config", "diff").stdout == f"~ {other}: 8 → 3\n"
+
+
 def test_a_holder_promotes_only_within_the_permit(cluster, admin, chat, shell, tmp_path):
     (token := tmp_path / "token").write_text(chat.token)
     admin.config_set(f"{chat.prod}/old", 1)

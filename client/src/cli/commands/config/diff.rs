@@ -1,7 +1,7 @@
 //! `tiebeam config diff`: shows the difference between two revisions, or between two paths.
 
-use super::revision::Revision;
-use super::{layers, params_without_nulls, run_job, set};
+use super::revision::{Revision, revision_of};
+use super::{layers, params_without_nulls, run_job, set, undo};
 use crate::StartOptions;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff::render_config_diff;
@@ -107,9 +107,12 @@ impl ConfigDiffCommand {
     }
 }
 
-/// The revision before the newest one. It is read from the log, because revision numbers may have
-/// gaps.
+/// The revision before the last change that the caller may see. A restore leaves a gap in the
+/// numbers, but changes no holder's path.
 fn previous_revision(session: &mut CliSession) -> Result<Value, CliError> {
+    if let Some(last) = undo::last_permitted_change(session)? {
+        return Ok(revision_of(&last).saturating_sub(1).max(1).into());
+    }
     let log = run_job(
         session,
         "config_log",

@@ -89,12 +89,17 @@ pub(super) fn permitted_paths(session: &mut CliSession) -> Result<Vec<Value>, Cl
     Ok(own)
 }
 
-fn fetch_last_revision(session: &mut CliSession, is_unseen: bool) -> Result<u64, CliError> {
+/// The last change within a holder's paths. An administrator has none.
+pub(super) fn last_permitted_change(session: &mut CliSession) -> Result<Option<Value>, CliError> {
     let mut changes = Vec::new();
     for path in permitted_paths(session)? {
         changes.push(last_change(session, Some(&path))?);
     }
-    let last = match changes.into_iter().max_by_key(revision_of) {
+    Ok(changes.into_iter().max_by_key(revision_of))
+}
+
+fn fetch_last_revision(session: &mut CliSession, is_unseen: bool) -> Result<u64, CliError> {
+    let last = match last_permitted_change(session)? {
         Some(last) => last,
         None => last_change(session, None)?,
     };
