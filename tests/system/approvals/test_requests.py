@@ -248,6 +248,15 @@ def test_approve_warns_of_a_stale_plan(cluster, rule, admin):
     assert f"stale: {value['path']}" in lea(f"approve {planned}", 1, typed="n\n")
 
 
+def test_the_list_names_what_makes_a_request_stale(rule, admin):
+    planned = plan(admin, "config_set", value := new_value())
+    ask(admin, planned)
+    rule.run("config_set", new_value())
+    assert listed(rule.lea)[planned]["stale"] is None
+    rule.run("config_set", value, value=3)
+    assert listed(rule.lea)[planned]["stale"] == value["path"]
+
+
 def test_approve_is_short_for_one_change_in_a_long_definition(cluster, rule, admin):
     values = {f"app/many/s{at}": {"port": at} for at in range(101)}
     rule.run("cluster_apply", definition={"values": values})

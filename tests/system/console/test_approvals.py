@@ -151,7 +151,9 @@ def test_an_approver_finds_a_request_and_rejects_it(page, lea, cluster, rule, no
     lea.set_viewport_size(size)
 
     rule.run("config_set", port, value=81)
-    lea.reload()
+    visit(lea, "approvals")
+    expect(row(lea, "CHG 812")).to_contain_text("stale")
+    row(lea, "CHG 812").get_by_role("link", name="Review").click()
     expect(lea.locator(".notice.bad")).to_contain_text("stale: app/shop/port")
     lea.get_by_role("link", name="Reject").click()
     lea.get_by_label("Reason").fill(MARKUP)

@@ -34,8 +34,9 @@ class BuiltInJobs(Generic[R]):
     ) -> R:
         """
         List the open requests for an approval. Returns `[{plan, user, name, reason, state,
-        approved_by, expires}]`, oldest first. `state` is waiting or approved. You see the plans
-        whose jobs you may see.
+        approved_by, expires, stale}]`, oldest first. `state` is waiting or approved. `stale` is a
+        path that has changed since the plan was made, or null. You see the plans whose jobs you may
+        see.
         """
     def approval_reject(
         self, *,

@@ -15,8 +15,11 @@ const COLUMNS = [
   { head: "Reason", cell: (row) => escapeInvisible(row.reason ?? ""), wide: true },
   {
     head: "State",
-    cell: ({ approved_by }) =>
-      approved_by ? badge(`approved by ${approved_by}`, "good") : badge("waiting", "doubtful"),
+    cell: ({ approved_by, stale }) => {
+      if (stale) return badge("stale", "bad");
+      if (approved_by) return badge(`approved by ${approved_by}`, "good");
+      return badge("waiting", "doubtful");
+    },
   },
   { head: withZone("Expires"), cell: (row) => row.expires && time(row.expires), wide: true },
   {

@@ -75,8 +75,9 @@ pub(crate) static LIST: Job = Job {
         name: "approval_list",
         group: "jobs",
         summary: "List the open requests for an approval",
-        description: "Returns `[{plan, user, name, reason, state, approved_by, expires}]`, oldest \
-            first. `state` is waiting or approved. You see the plans whose jobs you may see.",
+        description: "Returns `[{plan, user, name, reason, state, approved_by, expires, stale}]`, \
+            oldest first. `state` is waiting or approved. `stale` is a path that has changed since \
+            the plan was made, or null. You see the plans whose jobs you may see.",
         users: &[],
         groups: &[],
         everyone: true,
@@ -147,7 +148,7 @@ fn approval_list(run: &Run) -> Value {
         Some(json!({
             "plan": id, "user": plan.user, "name": record.name, "reason": record.reason,
             "state": plan_state::describe(&state, id).0, "approved_by": plan.approved_by,
-            "expires": plan.until,
+            "expires": plan.until, "stale": plan_state::stale_path(&state, &record),
         }))
     };
     let mut rows = state.plans.values().filter_map(row);
