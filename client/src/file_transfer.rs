@@ -19,7 +19,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
+use tiebeam_proto::RpcError;
 use tiebeam_proto::canonical::hex;
+use tiebeam_proto::limits::REASON_BYTES_MAX;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::Instant;
 
@@ -97,6 +99,11 @@ impl Client {
         Destination { path, reason }: Destination<'_>,
         body: RequestBody,
     ) -> Result<Response<Incoming>, Error> {
+        // The node checks this too, but a far longer one would not fit into a URL.
+        if reason.is_some_and(|text| text.len() > REASON_BYTES_MAX) {
+            let why = format!("it is limited to {REASON_BYTES_MAX} bytes");
+            return Err(Error::Rpc(RpcError::invalid("reason", why)));
+        }
         let escape = |text| utf8_percent_encode(text, ESCAPED);
         let query = reason.map(|text| format!("?reason={}", escape(text))).unwrap_or_default();
         let mut call = http::Request::builder()

@@ -119,8 +119,9 @@ def test_an_upload_has_its_reason(cluster, bucket, tmp_path):
     cluster.client.upload(b"x", f"{bucket}/a?reason=b")
     names = ["file", "piped", "python", "a?reason=b"]
     assert [recorded(name) for name in names] == [reason, reason, reason, None]
-    line = ["bucket", "put", tmp_path / "file", f"{bucket}/long", "--reason", "x" * 5000]
-    assert "`reason` may have 4096 bytes" in cluster.cli(*line, check=False).stderr
+    for wrong, why in [("ä" * 35_000, "4096 bytes"), ("\x1b[2J", "control characters")]:
+        line = ["bucket", "put", tmp_path / "file", f"{bucket}/long", "--reason", wrong]
+        assert why in cluster.cli(*line, check=False).stderr
     assert f"{bucket}/long" not in cluster.cli("bucket", "ls", bucket).stdout
 
 
