@@ -1,6 +1,7 @@
 """Several paths are merged, two are compared, and a change is promoted from one to another."""
 
 import json
+import shutil
 
 import pytest
 import yaml
@@ -196,7 +197,8 @@ def test_a_change_outside_from_is_not_promoted(cluster, admin, chat, shell):
             said = refusal(cluster, shell, promotion(chat, change.job_id))
             assert f"{outside}, which lies outside {chat.staging}" in said
     elsewhere = cluster.exec("user_modify", username=chat.name, login_enabled=False).check()
-    assert chat.staging in refusal(cluster, shell, promotion(chat, elsewhere.job_id))
+    for change in (elsewhere.job_id, 0, 1):
+        assert f"nothing within {chat.staging}" in refusal(cluster, shell, promotion(chat, change))
 
 
 def test_a_promotion_needs_a_target_of_its_own(cluster, admin, chat, shell):
@@ -229,14 +231,36 @@ def test_a_promoted_delete_takes_no_secret_with_it(cluster, admin, chat, shell):
 
 def test_a_holders_diff_shows_the_last_change_of_their_paths(cluster, admin, chat, tmp_path):
     (token := tmp_path / "token").write_text(chat.token)
-    may = ["config_log", "config_diff"]
-    cluster.output("permit_issue", to=chat.name, may=may, paths=[chat.staging, chat.prod])
+    line = ["--token-file", token, "config", "diff"]
+    cluster.output("permit_issue", to=chat.name, may=["config_log"], paths=[chat.path])
+    assert "job config_diff" in cluster.cli(*line, check=False).stderr
+    compared = [chat.staging, chat.prod]
+    cluster.output("permit_issue", to=chat.name, may=["config_diff"], paths=compared)
     admin.config_set(f"{chat.prod}/workers", 1)
     admin.config_set(f"{chat.staging}/workers", 2)
     admin.config_set(other := f"{chat.base}/workers", 3)
-    shown = cluster.cli("--token-file", token, "config", "diff").stdout
-    assert shown == f"+ {chat.staging}/workers: 2\n"
+    assert cluster.cli(*line).stdout == f"+ {chat.staging}/workers: 2\n"
     assert cluster.cli("config", "diff").stdout == f"~ {other}: 8 → 3\n"
+
+
+def test_the_secrets_that_a_restore_has_dropped_are_one_change(make_cluster, tiebeamd, tmp_path):
+    cluster = make_cluster()
+    [node], chat, token = cluster.nodes, Layers(cluster), tmp_path / "token"
+    may = ["config_log", "config_diff"]
+    cluster.output("permit_issue", to=chat.name, may=may, paths=[chat.path])
+    chat.add_secret()
+    tiebeamd("backup", "--data", node.data, "--to", tmp_path / "backup", "--without-secrets")
+    node.kill9()
+    shutil.rmtree(node.data)
+    tiebeamd("restore", "--from", tmp_path / "backup", "--without-secrets", node=node)
+    node.start()
+    cluster.client = cluster.connect()
+    restored = cluster.output("config_log", path=chat.path)[0]["revision"]
+    line = ["config", "promote", restored, "--from", chat.prod, "--to", chat.staging, "--yes"]
+    assert "a secret is never promoted" in cluster.cli(*line, check=False).stderr
+    token.write_text(cluster.output("token_create", username=chat.name, name="new")["token"])
+    shown = cluster.cli("--token-file", token, "config", "diff").stdout
+    assert shown.startswith(f"- {chat.secret}: ") and shown.count("\n") == 1
 
 
 def test_a_holder_promotes_only_within_the_permit(cluster, admin, chat, shell, tmp_path):

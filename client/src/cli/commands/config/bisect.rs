@@ -48,8 +48,6 @@ enum ConfigBisectVerdict {
     Skip,
 }
 
-/// Options for a read that leaves no history record. A bisection makes many reads, which would
-/// clutter the history.
 fn failed(message: String, hint: &str) -> CliError {
     CliError::Failed { message, hint: Some(hint.to_owned()) }
 }

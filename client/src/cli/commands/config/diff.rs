@@ -1,6 +1,6 @@
 //! `tiebeam config diff`: shows the difference between two revisions, or between two paths.
 
-use super::revision::{Revision, revision_of};
+use super::revision::{Revision, last_change_and_base};
 use super::{layers, params_without_nulls, run_job, set, undo};
 use crate::StartOptions;
 use crate::cli::output::cli_error::CliError;
@@ -107,21 +107,16 @@ impl ConfigDiffCommand {
     }
 }
 
-/// The revision before the last change that the caller may see. A restore leaves a gap in the
-/// numbers, but changes no holder's path.
+/// A revision from just before the last change that the caller may compare.
 fn previous_revision(session: &mut CliSession) -> Result<Value, CliError> {
-    if let Some(last) = undo::last_permitted_change(session)? {
-        return Ok(revision_of(&last).saturating_sub(1).max(1).into());
+    let mut own = undo::permitted_paths(session, "config_diff")?;
+    // The refusal of a holder must name `config_diff`, and not the log of all paths.
+    if own.is_empty() {
+        own = undo::permitted_paths(session, "config_log")?;
     }
-    let log = run_job(
-        session,
-        "config_log",
-        params_without_nulls([("limit", json!(2))]),
-        &StartOptions::default(),
-    )?;
-    let revision = log.result_output.map(|log| log[1]["revision"].clone()).unwrap_or_default();
-    match revision {
-        Value::Null => Err(CliError::usage("there is one revision: nothing has changed yet")),
-        revision => Ok(revision),
+    let own = Vec::from_iter(own.iter().filter_map(Value::as_str));
+    match last_change_and_base(session, if own.is_empty() { &[""] } else { &own }, None)? {
+        (_, 0) => Err(CliError::usage("nothing has changed yet")),
+        (_, base) => Ok(base.into()),
     }
 }

@@ -1,10 +1,9 @@
 //! `tiebeam config promote`: makes one change again at another path.
 
 use super::preview_and_apply::confirm_and_run_without_revision;
-use super::revision::revision_of;
+use super::revision::{last_change_and_base, revision_of};
 use super::secret_flags::SecretFlags;
-use super::{layers, run_job, undo};
-use crate::StartOptions;
+use super::{layers, undo};
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::session::CliSession;
@@ -54,7 +53,7 @@ fn refusal(message: String, hint: &str) -> CliError {
     CliError::Failed { message, hint: Some(hint.to_owned()) }
 }
 
-/// The deepest path that has all the values that a job has changed.
+/// The deepest path that has all the values that a job has changed. It is empty if there are none.
 fn changed_path(session: &mut CliSession, job: &Value) -> Result<String, CliError> {
     let record = session.client()?.call("job_info", json!([job]), true)?;
     let changes = record["change"].as_array().into_iter().flatten();
@@ -65,22 +64,21 @@ fn changed_path(session: &mut CliSession, job: &Value) -> Result<String, CliErro
 /// What a revision has changed in the paths that the caller may read. Its job may be hidden from
 /// them, so the values before and after are compared.
 fn changes_of(session: &mut CliSession, revision: u64) -> Result<Changes, CliError> {
-    let own = undo::permitted_paths(session)?;
+    let own = undo::permitted_paths(session, "config_log")?;
     let own = Vec::from_iter(own.iter().filter_map(Value::as_str));
     let mut changes = Changes::new();
-    for root in if own.is_empty() { &["app"] } else { own.as_slice() } {
-        let params = json!({"path": root, "before": revision.saturating_add(1), "limit": 1});
-        let log = run_job(session, "config_log", params, &StartOptions::volatile())?;
-        let log = log.result_output.unwrap_or_default();
-        if revision_of(&log[0]) != revision {
+    for root in if own.is_empty() { &[""] } else { own.as_slice() } {
+        let (last, base) =
+            last_change_and_base(session, &[root], Some(revision.saturating_add(1)))?;
+        if revision_of(&last) != revision || base == 0 {
             continue;
         }
-        let has_record = own.is_empty() && log[0]["job"] != "";
-        let root =
-            &if has_record { changed_path(session, &log[0]["job"])? } else { (*root).to_owned() };
+        let root = if own.is_empty() { &changed_path(session, &last["job"])? } else { *root };
+        if root.is_empty() {
+            continue;
+        }
         let client = session.client()?;
-        let old = client.value_at(root, Some(revision.saturating_sub(1).max(1)))?;
-        let sides = [old, client.value_at(root, Some(revision))?];
+        let sides = [client.value_at(root, Some(base))?, client.value_at(root, Some(revision))?];
         for (keys, values) in
             layers::differences(sides.each_ref().map(|it| it.as_ref().map(|it| [it; 2])))
         {

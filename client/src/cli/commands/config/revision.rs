@@ -6,6 +6,7 @@ use crate::cli::args::time_parsing::parse_time;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::session::CliSession;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use tiebeam_proto::time::Time;
 
 /// The most entries that one `config_log` returns.
@@ -19,6 +20,27 @@ pub(super) enum Revision {
 
 pub(super) fn revision_of(entry: &Value) -> u64 {
     entry["revision"].as_u64().unwrap_or(0)
+}
+
+/// The last change of these paths below the revision `before`, and a revision that has their values
+/// from just before it. That is the previous change, because a restore leaves a gap in the numbers.
+/// The history may have deleted that one, and then the number just below serves.
+pub(super) fn last_change_and_base(
+    session: &mut CliSession,
+    paths: &[&str],
+    before: Option<u64>,
+) -> Result<(Value, u64), CliError> {
+    let mut entries = BTreeMap::new();
+    for path in paths {
+        let params = [("path", json!(path)), ("before", json!(before)), ("limit", json!(2))];
+        let params = params_without_nulls(params);
+        let log = run_job(session, "config_log", params, &StartOptions::volatile())?.result_output;
+        let log = log.iter().filter_map(Value::as_array).flatten();
+        entries.extend(log.map(|entry| (revision_of(entry), entry.clone())));
+    }
+    let (revision, last) = entries.pop_last().unwrap_or_default();
+    let base = entries.pop_last().map_or(revision.saturating_sub(1), |(previous, _)| previous);
+    Ok((last, base))
 }
 
 impl Revision {

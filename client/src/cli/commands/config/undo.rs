@@ -66,18 +66,17 @@ fn last_change(session: &mut CliSession, path: Option<&Value>) -> Result<Value, 
     }
 }
 
-/// The paths whose log a permit's holder may read. An administrator, who may read even `users`,
-/// needs none.
-pub(super) fn permitted_paths(session: &mut CliSession) -> Result<Vec<Value>, CliError> {
+/// The paths for which a permit's holder may run `job`. An administrator, who may read even
+/// `users`, needs none.
+pub(super) fn permitted_paths(session: &mut CliSession, job: &str) -> Result<Vec<Value>, CliError> {
     if may_run(session, "config_get", "users")? {
         return Ok(Vec::new());
     }
     let list = session.client()?.run("permit_list", json!({}), &StartOptions::volatile())?;
     let permits = list.result_output.iter().filter_map(Value::as_array).flatten();
-    let has_log = |permit: &&Value| {
-        permit["may"].as_array().is_some_and(|may| may.contains(&json!("config_log")))
-    };
-    let paths = permits.filter(has_log).filter_map(|it| it["paths"].as_array()).flatten();
+    let has_job =
+        |permit: &&Value| permit["may"].as_array().is_some_and(|may| may.contains(&json!(job)));
+    let paths = permits.filter(has_job).filter_map(|it| it["paths"].as_array()).flatten();
     // An auditor's list has the permits of others too.
     let is_auditor = may_run(session, "config_log", "users")?;
     let mut own = Vec::new();
@@ -89,17 +88,12 @@ pub(super) fn permitted_paths(session: &mut CliSession) -> Result<Vec<Value>, Cl
     Ok(own)
 }
 
-/// The last change within a holder's paths. An administrator has none.
-pub(super) fn last_permitted_change(session: &mut CliSession) -> Result<Option<Value>, CliError> {
+fn fetch_last_revision(session: &mut CliSession, is_unseen: bool) -> Result<u64, CliError> {
     let mut changes = Vec::new();
-    for path in permitted_paths(session)? {
+    for path in permitted_paths(session, "config_log")? {
         changes.push(last_change(session, Some(&path))?);
     }
-    Ok(changes.into_iter().max_by_key(revision_of))
-}
-
-fn fetch_last_revision(session: &mut CliSession, is_unseen: bool) -> Result<u64, CliError> {
-    let last = match last_permitted_change(session)? {
+    let last = match changes.into_iter().max_by_key(revision_of) {
         Some(last) => last,
         None => last_change(session, None)?,
     };
@@ -119,7 +113,7 @@ fn fetch_last_revision(session: &mut CliSession, is_unseen: bool) -> Result<u64,
 /// A holder's log also lists the changes of jobs that the holder may not see.
 fn find_in_log(session: &mut CliSession, job: &str) -> Result<Option<u64>, CliError> {
     let number = |id: &str| id.split_once('.').and_then(|(_, it)| it.parse::<u64>().ok());
-    for path in permitted_paths(session)? {
+    for path in permitted_paths(session, "config_log")? {
         let mut params = params_without_nulls([("path", path), ("limit", json!(1000))]);
         loop {
             let log =
