@@ -114,7 +114,11 @@ pub fn check_call(
                 "run `tiebeam plan {FIRMWARE_UPDATE} plan: {id}`, and give its id to an approver"
             )
         }
-        None => "put `plan` after `tiebeam` in this command, which asks for one".to_owned(),
+        None => {
+            "`tiebeam plan` asks for one: put `plan` after `tiebeam` in the command that makes \
+             this change"
+                .to_owned()
+        }
     };
     let text = format!("this needs an approval by the group {group}");
     Err(RpcError::new(ErrorCode::Forbidden, text).field("plan").hint(hint))
