@@ -202,11 +202,12 @@ def test_a_system_test_runs_the_blocks_of_a_page(release, tmp_path_factory, sour
 
 
 @pytest.mark.parametrize("source", RUST_TESTS)
-def test_a_rust_test_runs_the_blocks_of_a_page(release, artifacts, source):
+def test_a_rust_test_runs_the_blocks_of_a_page(release, artifacts, tmp_path_factory, source):
     (suites,) = (it["executable"] for it in artifacts if it["target"]["name"] == "all")
     # These tests run the programs that were built with them.
     variables = {name: it for name, it in os.environ.items() if name != "TIEBEAM_BIN_DIR"}
-    variables["TIEBEAM_MANUAL"] = release
+    # A test that fails keeps its node's folder, and a listed break always fails.
+    variables |= {"TIEBEAM_MANUAL": release, "TMPDIR": tmp_path_factory.mktemp("t")}
     argv = [suites, "--exact", "--nocapture", f"e2e::{RUST_TESTS[source]}"]
     ended = run(*argv, cwd=CHECKOUT / "tests", env=variables)
     assert "running 1 test\n" in ended.stdout, ended.stdout
