@@ -1,6 +1,6 @@
 namespace: tiebeam
 name: cluster
-version: 0.2.0
+version: 0.3.0
 readme: README.md
 authors: [The Tiebeam project]
 description: Installs Tiebeam, applies a cluster's definition, runs jobs, and reads devices and values.

@@ -155,7 +155,8 @@ pub const fn first_release(level: u32) -> &'static str {
         LIFECYCLE => "0.1.4",
         QUEUES => "0.1.5",
         FREEZES => "0.1.6",
-        _ => "0.2.0",
+        TEAMS => "0.2.0",
+        _ => "0.3.0",
     }
 }
 

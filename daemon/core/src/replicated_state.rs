@@ -24,7 +24,7 @@ use tiebeam_proto::time::Time;
 pub const FORMAT: u32 = 1;
 
 /// The newest real feature level. A node compares levels with [`crate::feature_level::supported`].
-pub const FEATURE_LEVEL: u32 = 24;
+pub const FEATURE_LEVEL: u32 = 25;
 
 /// The cluster's identity.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -108,7 +108,7 @@ def projects(repository, cargo):
     crates = unpacked_crates(repository, cargo)
     patches = "".join(f'{name}.path = "{path}"\n' for name, path in crates.items())
     sources = {
-        "package": (crates["tiebeam"], f'tiebeam.version = "0.2"\n[patch.crates-io]\n{patches}'),
+        "package": (crates["tiebeam"], f'tiebeam.version = "0.3"\n[patch.crates-io]\n{patches}'),
         "git": (repository / "client", f'tiebeam.git = "{repository.as_uri()}"\n'),
     }
     found = {name: repository.parent / f"project-{name}" for name in sources}
@@ -141,14 +141,14 @@ def test_pip_upgrades_the_last_release(repository, pythons, source, tmp_path):
     pip += ["install", "--no-index", "--find-links", prepared("client-venv") / "wheels"]
     version = [tmp_path / "bin/python", "-c", "import tiebeam; print(tiebeam.__version__)"]
     printed_by(sys.executable, "-m", "venv", "--without-pip", tmp_path)
-    printed_by(*pip, f"git+{CHECKOUT.as_uri()}@c3dd9765#subdirectory=client/python", timeout=600)
-    assert printed_by(*version) == "0.1.6\n"
+    printed_by(*pip, f"git+{CHECKOUT.as_uri()}@e5d9fc90#subdirectory=client/python", timeout=600)
+    assert printed_by(*version) == "0.2.0\n"
     new = {
-        "package": ["--find-links", repository.parent, "tiebeam~=0.2.0"],
+        "package": ["--find-links", repository.parent, "tiebeam~=0.3.0"],
         "git": [f"git+{repository.as_uri()}#subdirectory=client/python"],
     }
     printed_by(*pip, "--upgrade", *new[source], timeout=600)
-    assert printed_by(*version) == printed_by(pythons[source], *version[1:]) != "0.1.6\n"
+    assert printed_by(*version) == printed_by(pythons[source], *version[1:]) != "0.2.0\n"
 
 
 def test_rust_builds_the_library_without_the_command_line(projects, cargo):
