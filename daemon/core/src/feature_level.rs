@@ -117,11 +117,6 @@ pub const FREEZES: u32 = 23;
 /// From this feature level on, every master stores the marks that a change of values gives, and a
 /// revert keeps them. Old secrets are kept for 30 days, and a job can drop them.
 pub const SECRET_ANSWERS: u32 = 24;
-/// From this feature level on, every node checks the formats of a schema that asks for that.
-pub const SCHEMA_FORMATS: u32 = 24;
-/// From this feature level on, a new database knows letters beyond ASCII, and `db_configure` ends
-/// an override by `ALTER SYSTEM`.
-pub const DATABASE_DEFAULTS: u32 = 24;
 /// From this feature level on, a rolling job stops after a failure by default, and spares machines
 /// that are put aside. A plug-in's job can have a `batch`.
 pub const SAFE_ROLLOUTS: u32 = 24;
@@ -131,16 +126,12 @@ pub const SERVER_TURNS: u32 = 24;
 /// From this feature level on, a permit outlasts its issuer, and can cover a definition or a
 /// plug-in's job. A record names the team that shares its job.
 pub const TEAMS: u32 = 24;
-/// From this feature level on, `config_set` takes `as_text`, and `config_delete` takes `match`.
-pub const CONSUL_KEYS: u32 = 24;
-/// From this feature level on, apply computes the diff of an overwrite.
-pub const OVERWRITES: u32 = 24;
 /// From this feature level on, every master takes a whole configuration in one call.
 pub const LARGE_CALLS: u32 = 24;
 
 /// The level of the previous release. Below it a master runs only what an upgrade or a running
 /// service needs, so no other job compares the cluster's level with one up to here.
-pub const FLOOR: u32 = 23;
+pub const FLOOR: u32 = 24;
 
 /// A simulated future feature level, one above the newest real level.
 pub const NEXT: u32 = crate::replicated_state::FEATURE_LEVEL + 1;

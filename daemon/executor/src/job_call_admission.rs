@@ -301,8 +301,7 @@ impl<F: FaultInjector> AdmittedJobCall<F> {
         let mut permits = self.needs.scope.iter().flat_map(|scope| &scope.permits);
         let has_size_limit =
             |id| state.permits.issued.get(id).is_some_and(|it| it.bytes_max.is_some());
-        let is_plain = state.feature_level >= feature_level::OVERWRITES
-            && self.controls == ChangeControl::default()
+        let is_plain = self.controls == ChangeControl::default()
             && self.kwargs.base_revision.is_none()
             && !permits.any(has_size_limit);
         (is_plain && (self.declaration.may_overwrite)(state, &self.params))

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tiebeam_core::config::validation::keywords;
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::job::path_lock::PathLock;
-use tiebeam_core::{ConfigPath, ConfigTree, State, config, feature_level};
+use tiebeam_core::{ConfigPath, ConfigTree, config};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::limits::CONFIG_LIMITS;
 use tiebeam_proto::nearest::nearest;
@@ -113,7 +113,7 @@ async fn config_schema_set(run: Run) -> Result<Value, JobError> {
         Some(schema) => {
             check_schema(&args.path, schema)?;
             check_keywords(schema)?;
-            let schema = checking_formats(&run.state(), schema.clone());
+            let schema = checking_formats(schema.clone());
             secret_marks::replacing(&config, [(args.path, Some(schema))].into())
         }
         None => {
@@ -154,15 +154,11 @@ pub(crate) fn check_keywords(schema: &Value) -> Result<(), JobError> {
 }
 
 /// A new schema as it is stored.
-pub(crate) fn checking_formats(state: &State, mut schema: Value) -> Value {
+pub(crate) fn checking_formats(mut schema: Value) -> Value {
     if keywords::has_format(&schema)
         && let Some(rules) = schema.as_object_mut()
     {
-        if state.feature_level >= feature_level::SCHEMA_FORMATS {
-            rules.entry(keywords::CHECK_FORMATS).or_insert(true.into());
-        } else {
-            rules.remove(keywords::CHECK_FORMATS);
-        }
+        rules.entry(keywords::CHECK_FORMATS).or_insert(true.into());
     }
     schema
 }

@@ -12,8 +12,7 @@ use serde_json::{Value, json};
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::job::overwrite;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
-use tiebeam_core::{ConfigPath, State, feature_level};
-use tiebeam_proto::RpcError;
+use tiebeam_core::{ConfigPath, State};
 
 params! { struct Args<'a> {
     /// the path to set, below `app`, such as app/web/port
@@ -87,9 +86,6 @@ async fn config_set(run: Run) -> Result<Value, JobError> {
     let write = || write_value_sealing_secrets(&run, &path, value, &revealable_paths(&run));
     key_writes::check_size(&run, secret_answers::store(&run, write))?;
     if args.forget_old {
-        if run.state().feature_level < feature_level::SECRET_ANSWERS {
-            return Err(RpcError::not_in_this_version(Args::forget_old.name).into());
-        }
         run.add_state_write(PlannedStateWrite::ForgetSecrets { path: path.to_string() });
     }
     let is_typed =

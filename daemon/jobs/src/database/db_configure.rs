@@ -15,7 +15,7 @@ use tiebeam_core::config::diff::diff_trees;
 use tiebeam_core::config::path::path;
 use tiebeam_core::job::declaration::{Declaration, Redaction};
 use tiebeam_core::raft_proposal::PlannedStateWrite;
-use tiebeam_core::{ConfigTree, feature_level};
+use tiebeam_core::ConfigTree;
 use tiebeam_databases::agent_protocol::PostgresInstanceRole;
 use tiebeam_databases::config::{DatabaseConfig, ResolvedDatabase};
 use tiebeam_databases::health::Health;
@@ -240,7 +240,7 @@ fn find_overrides(
     for node in health.instances.keys().copied() {
         let edited = health.status(node).into_iter().flat_map(|it| &it.hand_edits.parameters);
         let names = Vec::from_iter(edited.filter(|name| is_set(name)).cloned());
-        if !names.is_empty() && run.state().feature_level >= feature_level::DATABASE_DEFAULTS {
+        if !names.is_empty() {
             overrides.insert(node, names);
         }
     }

@@ -100,8 +100,6 @@ fn requested_config(
         )));
     }
     let id = Sha256::digest(format!("{} {}", run.state().cluster.id, run.job_id()));
-    let has_default_ctype = args.locale.is_none()
-        && run.state().feature_level >= tiebeam_core::feature_level::DATABASE_DEFAULTS;
     let config = DatabaseConfig {
         id: tiebeam_proto::canonical::hex(&id[..4]),
         volume: volume_name.to_owned(),
@@ -112,7 +110,7 @@ fn requested_config(
         running: args.auto_start,
         strict: args.strict,
         locale: args.locale.map(str::to_owned),
-        ctype: has_default_ctype.then(|| "C.utf8".to_owned()),
+        ctype: args.locale.is_none().then(|| "C.utf8".to_owned()),
         reserve: active.split_off(count),
         active,
         owner: data_volume_access::owner_param(run.params())?,

@@ -30,7 +30,7 @@ pub(super) fn below(at: &ConfigPath, within: &ConfigPath) -> ConfigPath {
 /// The definition's schemas with the marks that they inherit, and what stays of the `pruned` ones.
 fn wanted_schemas(state: &State, definition: &Definition<'_>, pruned: &[String]) -> Schemas {
     let wanted = |entry: &Entry<'_>| match has_new_rules(&state.config, entry) {
-        true => config_schema_set::checking_formats(state, entry.fields.clone()),
+        true => config_schema_set::checking_formats(entry.fields.clone()),
         false => entry.fields.clone(),
     };
     let pruned = pruned.iter().map(|name| (name, None));

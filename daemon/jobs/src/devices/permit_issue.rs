@@ -108,15 +108,7 @@ fn parse_may(given: &[String]) -> Vec<String> {
     may
 }
 
-fn require_teams(state: &State, field: &str) -> Result<(), RpcError> {
-    match state.feature_level < feature_level::TEAMS {
-        true => Err(RpcError::not_in_this_version(field)),
-        false => Ok(()),
-    }
-}
-
 fn parse_plugin_permit(state: &State, params: &Params, permit: Permit) -> Result<Permit, RpcError> {
-    require_teams(state, "may")?;
     let others = ["devices", "paths", "reveal", "uses", "bytes_max"];
     let is_given = |name: &&str| params.get(*name).is_some_and(|it| it != false);
     if let Some(name) = others.into_iter().find(is_given) {
@@ -161,10 +153,6 @@ fn parse_path_permit(state: &State, params: &Params, permit: Permit) -> Result<P
         let why = "cluster_export shows the whole definition, so give `paths: [app]`";
         return Err(RpcError::invalid("paths", why));
     }
-    // An older master would show such a holder the whole definition.
-    if permit.allows("cluster_apply") || permit.allows("cluster_diff") && !has_all {
-        require_teams(state, "may")?;
-    }
     Ok(Permit { devices: Vec::new(), paths, reveal, ..permit })
 }
 
@@ -173,7 +161,7 @@ fn parse_permit(state: &State, caller: Caller<'_>, params: &Params) -> Result<Pe
     let permit = Permit {
         to: args.to.to_owned(),
         may: parse_may(&args.may.to_vec()),
-        manages: args.to.starts_with("group:") && state.feature_level >= feature_level::TEAMS,
+        manages: args.to.starts_with("group:"),
         devices: shared_params::device_selectors(params),
         by: caller.user.to_owned(),
         expires_us: args.ttl_s.map(|seconds| seconds * 1_000_000),

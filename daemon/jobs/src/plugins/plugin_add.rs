@@ -131,11 +131,6 @@ fn warn_of_schedules_that_misfit(run: &Run, plugin: &str) {
 async fn plugin_add(run: Run) -> Result<Value, JobError> {
     let (file, archive) = find_archive(&run.state(), run.params())?;
     let manifest = run.environment().files().read_plugin_manifest(archive).await?;
-    if manifest.jobs.values().any(|job| !job.batch.is_null())
-        && run.state().feature_level < tiebeam_core::feature_level::SAFE_ROLLOUTS
-    {
-        return Err(RpcError::not_in_this_version("batch").into());
-    }
     manifest.warnings().into_iter().for_each(|warning| run.warn(warning));
     warn_of_install_problems(&run, &manifest).await;
     let PluginManifest { name, version, jobs, .. } = manifest;

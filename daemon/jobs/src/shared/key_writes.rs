@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use tiebeam_core::config::keys::{has_leaf, index_of, matching};
 use tiebeam_core::config::tree::TreeNode;
 use tiebeam_core::job::declaration::Params;
-use tiebeam_core::{ConfigPath, ConfigTree, State, feature_level};
+use tiebeam_core::{ConfigPath, ConfigTree, State};
 use tiebeam_proto::json::integers_fit_i64;
 use tiebeam_proto::keys::{INDEX_OUTPUT, KeyMatch, TOO_LARGE_OUTPUT};
 use tiebeam_proto::limits::APP_VALUE_BYTES_MAX;
@@ -36,9 +36,6 @@ pub(crate) fn check_call(state: &State, params: &Params) -> Result<(), RpcError>
             Err(RpcError::invalid("expect_revision", "it goes only with `match: key`"))
         }
         (None, _) if !args.as_text => Ok(()),
-        _ if state.feature_level < feature_level::CONSUL_KEYS => {
-            Err(RpcError::not_in_this_version(if args.as_text { "as_text" } else { "match" }))
-        }
         _ if args.as_text && !args.value.is_some_and(Value::is_string) => {
             Err(RpcError::invalid("value", "with `as_text` it must be a string"))
         }

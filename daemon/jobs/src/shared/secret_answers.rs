@@ -15,7 +15,7 @@ use tiebeam_core::config::path::without_descendants;
 use tiebeam_core::config::validation::is_secret;
 use tiebeam_core::job::declaration::Params;
 use tiebeam_core::job::path_lock::PathLock;
-use tiebeam_core::{ConfigPath, ConfigTree, State, feature_level};
+use tiebeam_core::{ConfigPath, ConfigTree, State};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::error::shown;
 use tiebeam_proto::likely_secrets::{deciding_key, looks_secret};
@@ -103,15 +103,7 @@ pub(crate) fn check_values(state: &State, params: &Params) -> Result<(), RpcErro
             "add --secret to encrypt it, or --plain if it is no secret. In a call, list its path \
              in `secrets` or in `plain`",
         )
-    })?;
-    let has_new_mark = !answers.new_in(&state.config).is_empty();
-    if has_new_mark && state.feature_level < feature_level::SECRET_ANSWERS {
-        let field = if has_secrets(params) { "secrets" } else { "plain" };
-        return Err(RpcError::not_in_this_version(field).hint(
-            "upgrade all nodes. Until then, mark the path with `tiebeam config schema set`",
-        ));
-    }
-    Ok(())
+    })
 }
 
 /// Names the paths, and never their values. The caller adds the way out as a hint.

@@ -7,7 +7,7 @@ use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::ConfigPath;
 use tiebeam_core::config::path::path;
-use tiebeam_core::feature_level::{SERVER_REPORTS, SERVER_TURNS};
+use tiebeam_core::feature_level::SERVER_REPORTS;
 use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::templates::{RELEASE, RETRY, RETRY_BY_PATH};
@@ -56,8 +56,7 @@ pub(crate) static RELEASE_JOB: Job = Job {
             A permit with `config_set` allows `retry`, for the servers that read its paths.",
         params: ReleaseArgs::PARAMS,
         scope: Some(|state, caller, params| {
-            let is_team_job =
-                ReleaseArgs::read(params).retry && state.feature_level >= SERVER_TURNS;
+            let is_team_job = ReleaseArgs::read(params).retry;
             if is_team_job { any_permits("config_set", state, caller) } else { Default::default() }
         }),
         locks: |_, params| {

@@ -23,7 +23,6 @@ pub(super) struct SecretFlags {
 /// The parameters `secrets` and `plain` of a job.
 #[derive(Clone)]
 pub(super) struct Answers {
-    /// An empty list is sent too. A master of 0.1.6 refuses it, and would not name the secrets.
     secrets: Option<Vec<String>>,
     plain: Option<Vec<String>>,
 }

@@ -20,8 +20,8 @@ const PASSES_MAX: usize = 5;
 /// A JSON pointer below a path, and the hash that stands there.
 type Hashes = Vec<(String, Value)>;
 
-/// The last reveal of each path by a job, for a daemon of 0.1.6 and for more paths than `values`
-/// takes. Each one adds two records to the history, so it is repeated only if a secret has changed.
+/// The last reveal of each path by a job, for more paths than `values` takes. Each one adds two
+/// records to the history, so it is repeated only if a secret has changed.
 #[derive(Default)]
 pub(crate) struct Secrets(BTreeMap<String, (Hashes, Value)>);
 
@@ -163,10 +163,7 @@ impl Snapshot {
         if self.known.as_ref().is_some_and(Values::hides_secret) {
             let mut query = json!({"paths": self.paths, "reveal": true});
             self.report.to_json().into_iter().for_each(|report| query["report"] = report);
-            match client.call_values(query, Duration::ZERO).await {
-                Err(error) if error.code() == Some(ErrorCode::InvalidArguments) => return Ok(None),
-                answer => self.store(answer)?,
-            }
+            self.store(client.call_values(query, Duration::ZERO).await)?;
         }
         Ok(self.known.as_ref().map(Values::to_reading))
     }
