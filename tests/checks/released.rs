@@ -75,21 +75,21 @@ const PINNED: &str = "
         8b8f122c648433748b8e5a3473e3cf56d236b8655152e223110841f9f6469a41
     fixtures/v1/states.json
         017ad919ee2354c47cbbaa487c10d63f48728ff8c1833e86ef4c9329ce2e5e2a
-    released/c3dd9765/commands.txt
-        a1da90736536e23f9cbf7ede08308a16d0179363a1a07a04e71afc0b3c4a952f
-    released/c3dd9765/jobs.txt
-        207d4ae996689f9380647094e3bdec95949dff0bbf25f521b99744888d360b7d
-    released/c3dd9765/methods.txt
+    released/e5d9fc90/commands.txt
+        b92d3e6a753f45445be64976d8e7c498e93806863e8a97ccb6720e702a3d843e
+    released/e5d9fc90/jobs.txt
+        1d443153a0a42b544ecbbe76d3957fe543e6f33c77a7a8020a8a7db530572150
+    released/e5d9fc90/methods.txt
         a040fb52605afb301c471a4f3cdd683d3211cefe44bcc29c0bb4e2e907ca9ed0
-    released/c3dd9765/metrics.txt
+    released/e5d9fc90/metrics.txt
         65d059834070ef31c61653697b4993f318c2d43f830b483aa9e63f68dc0fe4e3
-    released/c3dd9765/outputs.txt
-        0e1374afc7737b5b3a1c57a0e28148ae595e8a7c9a5fec88d72539419a40fb01
-    released/c3dd9765/python.txt
-        42f7822d7ff8dba967ee8499e9a0094d595a65b17b1c88c9e331e00b1dad9673
-    released/c3dd9765/routes.txt
-        a1018087a16d95e80cf50263b567163d1572c32d50de54fcf7fb66baad8dab43
-    released/c3dd9765/settings.txt
+    released/e5d9fc90/outputs.txt
+        d4f236e61c9aa8b1efe53bd22a4bb1b9df03fada166d097cf29ac3d0d5602ac3
+    released/e5d9fc90/python.txt
+        8eb535c3ab138f9158acb9ca1e95e9d2fac7481d3ecab102dd11f7fda02d6af5
+    released/e5d9fc90/routes.txt
+        8983a4b7a2c4e34e047a4a61a43c50f8cad7aa218b848ab0f2d09013473b63a3
+    released/e5d9fc90/settings.txt
         4ac392f55953599411c9662385da2c676421850075edba041a6c2f01a2f0de13
 ";
 

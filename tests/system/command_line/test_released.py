@@ -36,7 +36,7 @@ from lab.cluster import PASSWORD, PATIENCE, program
 
 RELEASED = Path(__file__).parents[2] / "released"
 # Each deliberate break, with words of its upgrade step in the changelog.
-BREAKS = {"POST /api/v1/alerts has lost task_name:string": "replace `task_name` by `rule`"}
+BREAKS = {}
 JSON_TYPES = ["array", "boolean", "number", "object", "string"]
 # The OpenAPI document has only the routes below /api/v1.
 OTHER_ROUTES = """
