@@ -80,7 +80,7 @@ struct OlderBuild {
 
 const DD872D7: OlderBuild =
     OlderBuild { variable: "TIEBEAM_DD872D7", levels: &[DEVICES, CHECKPOINTS] };
-const LAST_RELEASE: OlderBuild = OlderBuild { variable: "TIEBEAM_OLDER", levels: &[23] };
+const LAST_RELEASE: OlderBuild = OlderBuild { variable: "TIEBEAM_OLDER", levels: &[24] };
 
 /// Starts a node of the older build and waits until its reset request is pending at the BMC.
 fn older_member(lab: &Lab, build: &OlderBuild) -> (TestNode, MockRedfishBmc) {

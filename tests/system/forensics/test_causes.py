@@ -553,7 +553,13 @@ def test_a_bundle_names_the_same_causes(cluster, bundle, rollout, leak):
 @pytest.mark.released
 @pytest.mark.parametrize(
     "release",
-    last_release_and("TIEBEAM_F9A292D6", "TIEBEAM_6808C253", "TIEBEAM_9CF14916", "TIEBEAM_DD872D7"),
+    last_release_and(
+        "TIEBEAM_C3DD9765",
+        "TIEBEAM_F9A292D6",
+        "TIEBEAM_6808C253",
+        "TIEBEAM_9CF14916",
+        "TIEBEAM_DD872D7",
+    ),
 )
 def test_the_released_verify_accepts_a_bundle_with_causes(bundle, release):
     older = daemon_of(release).with_name("tiebeam")

@@ -174,6 +174,7 @@ def test_all_voters_are_replaced_without_a_loss_of_trust(make_cluster, known, tm
 @pytest.mark.parametrize(
     "release",
     last_release_and(
+        "TIEBEAM_C3DD9765",
         "TIEBEAM_F9A292D6",
         "TIEBEAM_6808C253",
         "TIEBEAM_9CF14916",

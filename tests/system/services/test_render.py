@@ -433,7 +433,9 @@ def test_a_watcher_takes_an_edited_template_unless_it_is_bad(server):
 
 @pytest.mark.long
 @pytest.mark.released
-@pytest.mark.parametrize("release", last_release_and("TIEBEAM_F9A292D6", "TIEBEAM_6808C253"))
+@pytest.mark.parametrize(
+    "release", last_release_and("TIEBEAM_C3DD9765", "TIEBEAM_F9A292D6", "TIEBEAM_6808C253")
+)
 def test_a_release_and_this_build_share_a_state_directory(cluster, tmp_path, release):
     daemon = daemon_of(release)
     server = Server(Service(cluster), tmp_path)

@@ -10,6 +10,12 @@ def older():
 
 
 @pytest.fixture(scope="session")
+def level_23():
+    """The `tiebeamd` of the last release below feature level 24."""
+    return daemon_of("TIEBEAM_C3DD9765")
+
+
+@pytest.fixture(scope="session")
 def level_22():
     """The `tiebeamd` of the last release below feature level 23."""
     return daemon_of("TIEBEAM_F9A292D6")

@@ -14,7 +14,11 @@ from upgrade.steps import level, start_upgraded
 
 pytestmark = [pytest.mark.long, pytest.mark.released]
 RELEASES = last_release_and(
-    "TIEBEAM_F9A292D6", "TIEBEAM_6808C253", "TIEBEAM_9CF14916", "TIEBEAM_DD872D7"
+    "TIEBEAM_C3DD9765",
+    "TIEBEAM_F9A292D6",
+    "TIEBEAM_6808C253",
+    "TIEBEAM_9CF14916",
+    "TIEBEAM_DD872D7",
 )
 SERVICE = {"service": UNIT, "timeout_s": HELD_TIMEOUT_S}
 

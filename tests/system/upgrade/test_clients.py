@@ -32,6 +32,7 @@ print(json.dumps({}))
     [
         ("TIEBEAM_OLDER", "new", "old"),
         ("TIEBEAM_OLDER", "old", "new"),
+        pytest.param("TIEBEAM_C3DD9765", "old", "new", marks=pytest.mark.older_release),
         pytest.param("TIEBEAM_F9A292D6", "old", "new", marks=pytest.mark.older_release),
         pytest.param("TIEBEAM_6808C253", "old", "new", marks=pytest.mark.older_release),
     ],
@@ -103,7 +104,13 @@ def test_jobs_watches_and_events(release, tmp_path_factory, tmp_path, clients, d
 
 @pytest.mark.parametrize(
     "release",
-    last_release_and("TIEBEAM_F9A292D6", "TIEBEAM_6808C253", "TIEBEAM_9CF14916", "TIEBEAM_DD872D7"),
+    last_release_and(
+        "TIEBEAM_C3DD9765",
+        "TIEBEAM_F9A292D6",
+        "TIEBEAM_6808C253",
+        "TIEBEAM_9CF14916",
+        "TIEBEAM_DD872D7",
+    ),
 )
 def test_plain_job_calls_reach_any_release(release, tmp_path):
     """An upgrade needs them."""

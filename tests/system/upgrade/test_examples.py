@@ -29,21 +29,12 @@ pytestmark = [pytest.mark.long, pytest.mark.released, pytest.mark.timeout(3600)]
 # the changelog's newest section. A failure prints the entry to add. A release empties this map.
 #
 #     "tutorial": {"tiebeam config undo 11.35 --yes": "Scripts that undo a change must …"},
-LIKELY_SECRETS = "a new value that looks like a secret is refused. Give `--secret` or `--plain`"
-BREAKS = {
-    "access-permit": {"the whole test": LIKELY_SECRETS},
-    "api-json-rpc": {"the whole test": "That status now begins above 8 MiB"},
-    "machines-troubleshooting": {"the whole test": LIKELY_SECRETS},
-    "move-a-service": {
-        "tiebeam config import export.json --format etcd --path app --dry-run": LIKELY_SECRETS
-    },
-    "tutorial": {"tiebeam what-happened app/count": "its summary now names up to five changes"},
-}
+BREAKS = {}
 
 # Each command of these pages is an example.
 DEMO_PAGES = ["acts", "adding-a-job", "change-control", "command-line", "configuration"]
 DEMO_PAGES += ["databases", "devices", "feeds", "files", "firmware", "forensics", "move-a-service"]
-DEMO_PAGES += ["running-databases", "services", "tutorial"]
+DEMO_PAGES += ["environments", "running-databases", "services", "tutorial"]
 # These run a page's blocks in a setting that they build for them, so they come from the release
 # too. They stop at the first failure, so each is one example, with this name.
 WHOLE = "the whole test"
@@ -58,6 +49,8 @@ SYSTEM_TESTS = {
     "as-code": "as_code/test_round_trips.py::test_the_first_section_of_the_manual",
     "databases-jdbc": "databases/test_client_examples.py::test_jdbc_finds_the_primary",
     "databases-proxies": "databases/test_client_examples.py::test_pgbouncer_follows_haproxy",
+    "environments-loop": "values/test_follow.py"
+    "::test_the_loop_of_the_manual_and_its_like_in_asyncio",
     "jinja": "services/test_templates.py::test_the_manual_resolves_the_variables_of_a_role",
     "operating-proxy": "network/test_manuals_proxy.py::test_a_large_file_and_a_websocket_pass",
     "render": "services/test_render_manual.py::test_a_change_is_served",
@@ -76,6 +69,7 @@ RUST_TESTS = {
     "machines-operating": "manual::the_commands_of_the_operating_page_succeed",
     "machines-troubleshooting": "manual::the_commands_of_the_troubleshooting_page_succeed",
     "machines-security": "manual::the_commands_of_the_security_and_monitoring_pages_succeed",
+    "machines-proxies": "manual::the_commands_of_the_proxies_page_succeed",
     "machines-disaster": "manual::disaster::a_site_comes_back_from_its_backups_alone",
 }
 # Each program of a client is an example, but these three run together.

@@ -1,6 +1,6 @@
 """A master of this build in a cluster below the floor, which is the last release's feature level.
 
-Each cluster begins with release f9a292d6, whose level is 22.
+Each cluster begins with release c3dd9765, whose level is 23.
 """
 
 import json
@@ -32,22 +32,22 @@ from upgrade.steps import (
 )
 
 pytestmark = [pytest.mark.long, pytest.mark.released, pytest.mark.older_release]
-OLD_LEVEL = 22
+OLD_LEVEL = 23
 ONCE = {"path": "app/once", "value": 1}
 
 
 @pytest.fixture
-def site(level_22, tmp_path_factory):
-    with open_released_site(tmp_path_factory.mktemp("c"), level_22) as site:
+def site(level_23, tmp_path_factory):
+    with open_released_site(tmp_path_factory.mktemp("c"), level_23) as site:
         yield site
 
 
 @pytest.fixture
-def old_cluster(level_22, tmp_path_factory):
+def old_cluster(level_23, tmp_path_factory):
     """Does not run yet."""
     cluster = Cluster(tmp_path_factory.mktemp("c"), 3, COMMANDS)
     for node in cluster.nodes:
-        node.program = level_22
+        node.program = level_23
     return cluster
 
 
@@ -221,9 +221,9 @@ def test_stored_jobs_and_schedules_pause_and_go_on(old_cluster, tmp_path):
 
 
 @pytest.fixture(scope="module")
-def held(level_22, tmp_path_factory):
+def held(level_23, tmp_path_factory):
     """A cluster whose n13 was off during the upgrade, and what the release had begun in it."""
-    with open_released_site(tmp_path_factory.mktemp("c"), level_22) as site:
+    with open_released_site(tmp_path_factory.mktemp("c"), level_23) as site:
         cluster, admin = site.cluster, site.cluster.client
         *upgraded, off = site.nodes
         held = SimpleNamespace(cluster=cluster, database=site.create(nodes=upgraded))

@@ -9,7 +9,7 @@ from lab.releases import daemon_of
 from lab.site import open_site
 from lab.slurm import open_slurm
 
-pytestmark = [pytest.mark.long, pytest.mark.released]
+pytestmark = [pytest.mark.long, pytest.mark.released, pytest.mark.older_release]
 NAMES = ["c1", "c2", "c3"]
 ROLLING = {"devices": NAMES, "drain": True, "resume": True, "batch": 1}
 
@@ -38,8 +38,8 @@ def record_boots(bmcs):
 @pytest.mark.parametrize(
     ("release", "level", "old_order"),
     [
-        pytest.param("TIEBEAM_F9A292D6", 22, NAMES, marks=pytest.mark.older_release),
-        ("TIEBEAM_OLDER", 23, ["c1", "c3", "c2"]),
+        ("TIEBEAM_F9A292D6", 22, NAMES),
+        ("TIEBEAM_C3DD9765", 23, ["c1", "c3", "c2"]),
     ],
     ids=["level-22", "level-23"],
 )

@@ -10,7 +10,7 @@ from upgrade.steps import assert_equal_digests
 pytestmark = [pytest.mark.long, pytest.mark.released]
 
 
-@pytest.mark.parametrize("release", last_release_and("TIEBEAM_F9A292D6"))
+@pytest.mark.parametrize("release", last_release_and("TIEBEAM_C3DD9765", "TIEBEAM_F9A292D6"))
 def test_an_old_snapshot_opens_and_both_versions_agree(release, tmp_path):
     older = daemon_of(release)
     cluster = Cluster(tmp_path, 3, SETTINGS)

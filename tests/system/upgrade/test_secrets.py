@@ -1,4 +1,4 @@
-"""Values that look like secrets, while nodes of c3dd9765 hold the feature level at 23."""
+"""Values that look like secrets, while nodes of the last release hold the feature level."""
 
 import contextlib
 
@@ -10,7 +10,7 @@ from lab.folders import files_with
 from upgrade.steps import assert_equal_digests, level, upgrade
 
 pytestmark = [pytest.mark.long, pytest.mark.released]
-OLD_LEVEL = 23
+OLD_LEVEL = 24
 WORD = "Zq7vK2xW9pLm4Rt8"
 # For each job, the parameters that write `WORD` to app/new/password.
 WRITES = {
@@ -27,7 +27,7 @@ def open_mixed(folder, older):
     for node in cluster.nodes:
         node.program = older
     with cluster:
-        cluster.client.config_set("app/old/password", "in clear")
+        cluster.client.config_set("app/old/password", "in clear", plain=["app/old/password"])
         upgrade(cluster, cluster.node(11))
         yield cluster
 
@@ -71,27 +71,6 @@ def test_a_new_master_refuses_a_likely_secret(cluster, job):
     assert_nowhere(cluster)
 
 
-@pytest.mark.parametrize("answer", ["secrets", "plain"])
-@pytest.mark.parametrize("job", WRITES)
-def test_a_new_answer_is_refused_with_the_way_out(cluster, job, answer):
-    with pytest.raises(tiebeam.InvalidParameter) as refusal:
-        cluster.exec(job, WRITES[job] | {answer: ["app/new/password"]})
-    assert refusal.value.field == answer
-    assert "upgrade all nodes" in refusal.value.hint and "config schema set" in refusal.value.hint
-    assert_nowhere(cluster)
-
-
-@pytest.mark.parametrize("flag", ["--secret", "--plain"])
-def test_the_command_line_shows_the_way_out(cluster, tmp_path, flag):
-    for ended in (
-        cluster.cli("config", "set", "app/new/password", WORD, flag, check=False),
-        import_file(cluster, tmp_path, "app/new", flag),
-    ):
-        assert ended.returncode and WORD not in ended.stdout + ended.stderr
-        assert "upgrade all nodes" in ended.stderr and "config schema set" in ended.stderr
-    assert_nowhere(cluster)
-
-
 def test_a_schema_gives_both_answers_and_an_old_master_obeys_them(cluster):
     admin = cluster.client
     cluster.cli("config", "schema", "set", "app/shop", "--secrets", "app/shop/password")
@@ -114,25 +93,14 @@ def test_a_pipeline_repeats_a_stored_password(cluster):
     assert cluster.client.config_get("app/old") == {"password": "in clear", "port": 80}
 
 
-def test_old_secrets_cannot_be_forgotten_yet(cluster):
-    cluster.output("config_schema_set", path="app/leaked", secrets=["app/leaked"])
-    cluster.client.config_set("app/leaked", "one")
-    ended = cluster.cli("config", "set", "app/leaked", "two", "--forget-old", check=False)
-    assert ended.returncode and "forget_old" in ended.stderr
-    assert_secret(cluster, "app/leaked", "one")
-
-
-@pytest.mark.parametrize("command", ["set", "import"])
-def test_an_old_master_stores_nothing_in_clear_that_is_given_as_a_secret(older, tmp_path, command):
-    cluster = Cluster(tmp_path)
-    cluster.nodes[0].program = older
-    with cluster:
-        if command == "set":
-            ended = cluster.cli("config", "set", "app/password", WORD, "--secret", check=False)
-        else:
-            ended = import_file(cluster, tmp_path, "app", "--secret")
-        assert ended.returncode and "secrets" in ended.stderr
-        assert_nowhere(cluster)
+@pytest.mark.parametrize("master", [11, 12])
+def test_either_master_encrypts_what_is_given_as_a_secret(mixed, tmp_path, master):
+    make_master(mixed, master)
+    mixed.cli("config", "set", f"app/n{master}/password", WORD, "--secret")
+    assert import_file(mixed, tmp_path, f"app/n{master}/shop", "--secret").returncode == 0
+    assert_secret(mixed, f"app/n{master}/password", WORD)
+    assert_secret(mixed, f"app/n{master}/shop/DB_PASSWORD", WORD)
+    assert_nowhere(mixed)
 
 
 def test_both_versions_agree_and_answers_work_after_the_upgrade(older, tmp_path):

@@ -34,7 +34,7 @@ def follows(server, value):
     assert server.text() == value
 
 
-@pytest.mark.parametrize("release", last_release_and("TIEBEAM_F9A292D6"))
+@pytest.mark.parametrize("release", last_release_and("TIEBEAM_C3DD9765", "TIEBEAM_F9A292D6"))
 def test_a_released_watcher_reports_to_this_daemon(release, cluster, tmp_path):
     server = new_server(cluster, tmp_path)
     service, server.argv[0] = server.service, daemon_of(release).with_name("tiebeam")
@@ -56,13 +56,14 @@ def test_a_released_watcher_reports_to_this_daemon(release, cluster, tmp_path):
         follows(server, "four")
 
 
-def test_a_released_watcher_takes_no_turn(older, cluster, tmp_path):
+@pytest.mark.older_release
+def test_a_released_watcher_takes_no_turn(level_23, cluster, tmp_path):
     with contextlib.ExitStack() as stack:
         fleet = Fleet(stack, Service(cluster), tmp_path, 2, batch=1)
         failed = fleet.fail_on_the_first("two")
         [waiting] = fleet.others(failed)
         released = fleet.add()
-        released.argv[0] = older.with_name("tiebeam")
+        released.argv[0] = level_23.with_name("tiebeam")
         released.start()
         fleet.wait_for("current", released)
         fleet.hold()
@@ -74,15 +75,13 @@ def test_a_released_watcher_takes_no_turn(older, cluster, tmp_path):
         fleet.wait_until_current()
 
 
-def test_these_watchers_take_no_turns_at_a_released_daemon(older, tmp_path):
+def test_these_watchers_take_turns_at_a_released_daemon(older, tmp_path):
     cluster = Cluster(tmp_path, 1)
     cluster.nodes[0].program = older
     with cluster, contextlib.ExitStack() as stack:
         fleet = Fleet(stack, Service(cluster), tmp_path / "fleet", 2, batch=1)
-        fleet.hold()
-        fleet.service.set("two")
-        fleet.wait_for_reloads(2)
-        fleet.let_go()
+        fleet.fail_on_the_first("two")
+        fleet.service.set("three")
         fleet.wait_until_current()
 
 
@@ -111,7 +110,7 @@ def test_this_watcher_reports_to_a_released_daemon_and_through_its_upgrade(older
         assert "the files are held" not in watcher.log()
 
 
-@pytest.mark.parametrize("release", last_release_and("TIEBEAM_F9A292D6"))
+@pytest.mark.parametrize("release", last_release_and("TIEBEAM_C3DD9765", "TIEBEAM_F9A292D6"))
 def test_both_clients_use_each_others_state_directory_and_cache(release, cluster, tmp_path):
     server = new_server(cluster, tmp_path)
     cache = tmp_path / "values"

@@ -1,4 +1,4 @@
-"""What the permits and jobs of the last release allow after the upgrade."""
+"""What the permits and jobs of release c3dd9765 allow after the upgrade."""
 
 import pytest
 import tiebeam
@@ -7,7 +7,7 @@ from lab.approvals import in_hours
 from lab.cluster import program, wait_for
 from teams.company import Person, Team, issue
 
-pytestmark = [pytest.mark.long, pytest.mark.released]
+pytestmark = [pytest.mark.long, pytest.mark.released, pytest.mark.older_release]
 LEVEL = 23
 MAY = ["config_get", "config_set", "config_undo"]
 
@@ -23,8 +23,8 @@ def wait_for_new_level(cluster):
 
 
 @pytest.fixture
-def old_cluster(make_cluster, older, monkeypatch):
-    monkeypatch.setenv("TIEBEAM_BIN_DIR", str(older.parent))
+def old_cluster(make_cluster, level_23, monkeypatch):
+    monkeypatch.setenv("TIEBEAM_BIN_DIR", str(level_23.parent))
     cluster = make_cluster()
     monkeypatch.undo()
     return cluster
