@@ -54,7 +54,7 @@ pub fn parsers() -> Vec<Parser> {
 fn read_yaml(input: &[u8]) -> bool {
     let Ok(text) = tiebeam_proto::text::decode(input) else { return false };
     let Ok(Some(node)) = yaml::read(&text) else { return false };
-    let _ = (node.check_numbers(&text), node.check_typed());
+    let _ = (node.check_numbers(&text), node.check_typed(&text));
     node.to_value().is_ok()
 }
 

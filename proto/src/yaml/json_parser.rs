@@ -112,7 +112,7 @@ fn parse_literal(text: &str) -> Result<Value, String> {
         number if number.contains(['.', 'e', 'E']) => plain::parse_float(number),
         number => match number.parse::<i64>() {
             Ok(integer) => Ok(integer.into()),
-            Err(_) => Err(plain::overflow_error(number)),
+            Err(_) => Err(plain::OVERFLOW.to_owned()),
         },
     }
 }

@@ -327,7 +327,7 @@ fn resolve_tagged_scalar(text: &str, tag: &Tag, place: Place) -> Result<Value, Y
         return Ok(text.into());
     }
     let mismatch =
-        || place.error_here(format!("{text:?} does not fit its tag `{}`", tag.original()));
+        || place.error_here(format!("the value does not fit its tag `{}`", tag.original()));
     let value = plain(text).map_err(|reason| place.error_here(reason))?;
     match (tag.core_suffix(), value) {
         (Some("str"), _) => Ok(text.into()),

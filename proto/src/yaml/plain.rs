@@ -27,7 +27,7 @@ pub fn plain(text: &str) -> Result<Value, String> {
     if let Some((sign, digits, base)) = split_integer(text) {
         return match i64::from_str_radix(&format!("{sign}{digits}"), base) {
             Ok(number) => Ok(number.into()),
-            Err(_) => Err(overflow_error(text)),
+            Err(_) => Err(OVERFLOW.to_owned()),
         };
     }
     match is_float(text) {
@@ -36,16 +36,14 @@ pub fn plain(text: &str) -> Result<Value, String> {
     }
 }
 
-/// The error for an integer that is too long.
-pub(super) fn overflow_error(text: &str) -> String {
-    let shown: String = text.chars().take(40).collect();
-    format!("the whole number {shown} does not fit into 64 bits: in quotes it is kept as a text")
-}
+/// The error for an integer that is too long. Its digits may be a secret.
+pub(super) const OVERFLOW: &str =
+    "the whole number does not fit into 64 bits: in quotes it is kept as a text";
 
 /// Parses a float, rejecting one that is not finite.
 pub(super) fn parse_float(text: &str) -> Result<Value, String> {
     let number = text.replace('_', "").parse().ok().and_then(Number::from_f64);
-    number.map(Value::Number).ok_or_else(|| format!("the number {text} is too large: quote it"))
+    number.map(Value::Number).ok_or_else(|| "the number is too large: quote it".to_owned())
 }
 
 /// Splits an integer into sign, digits and base. Returns `None` if the scalar is not an integer.

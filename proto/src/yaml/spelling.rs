@@ -1,7 +1,7 @@
 //! Keeps YAML from changing what a person wrote, as it would turn `01234` into 668 and `NO` into
 //! false. Where a string is expected, the spelling stays. Elsewhere such a scalar is refused.
 
-use super::{Content, Node, json_parser};
+use super::{Content, Node, Place, json_parser};
 use serde_json::Value;
 
 impl Node {
@@ -32,28 +32,43 @@ impl Node {
         }
     }
 
-    /// Checks a value from [`read_value`](super::read_value). A word is a number, a boolean or
-    /// null only if that would be printed as it was typed.
+    /// Checks a value that [`read_value`](super::read_value) has read from `source`. A word is a
+    /// number or null only if that would be printed as it was typed, or if it is part of JSON.
     ///
     /// # Errors
-    /// The first other word that YAML converts, with both ways to write it.
-    pub fn check_typed(&self) -> Result<(), String> {
+    /// The place of the first other word that YAML converts, and both ways to write it. The word
+    /// may be a secret, so the error has neither it nor its value.
+    pub fn check_typed(&self, source: &str) -> Result<(), String> {
         let is_alone = matches!(self.content, Content::Scalar { .. });
+        if !is_alone && json_parser::is_json(source) {
+            return Ok(());
+        }
+        let has_one_meaning = |word: &str, value: &Value| match value {
+            Value::Bool(flag) => word.eq_ignore_ascii_case(&flag.to_string()),
+            _ => !is_alone && is_exact_float(word, value),
+        };
         let mut converted = self.converted("").into_iter();
-        let Some((_, _, word, value)) =
-            converted.find(|(.., word, value)| is_alone || !is_exact_float(word, value))
+        let Some((place, .., value)) = converted.find(|(.., word, it)| !has_one_meaning(word, it))
         else {
             return Ok(());
         };
-        Err(match value {
+        let (meaning, remedy) = match value {
             Value::Null if !is_alone => {
-                "a value is missing: write null, or a text in quotes".into()
+                return Err("a value is missing: write null, or a text in quotes".into());
             }
-            _ => format!(
-                "{word} would become {value}: write {value} if you mean that, or \"{word}\" with \
-                 its quotes for the string"
-            ),
-        })
+            Value::Null => ("null", "null"),
+            Value::Bool(_) => ("a boolean", "true or false"),
+            _ => ("a number with another spelling", "a plain number, such as 0.5 for 0.50"),
+        };
+        let word = match place {
+            _ if is_alone => "this word".to_owned(),
+            Place { line: 1, column } => format!("the word at column {column}"),
+            Place { line, column } => format!("the word at line {line}, column {column}"),
+        };
+        Err(format!(
+            "YAML would take {word} for {meaning}. Put it in quotes to keep it as a string, or \
+             write {remedy}"
+        ))
     }
 
     /// Checks the numbers of a document that was read from `source`. JSON has no other spellings,
@@ -67,7 +82,7 @@ impl Node {
         if changed.is_empty() || json_parser::is_json(source.trim_start_matches('\u{feff}')) {
             return Ok(());
         }
-        let places = changed.iter().map(|(line, key, ..)| format!("line {line} ({key})"));
+        let places = changed.iter().map(|(place, key, ..)| format!("line {} ({key})", place.line));
         Err(format!(
             "YAML would change the number in {}. Put it in quotes to keep it as a string, or write \
              a plain number, such as 0.5 for 0.50",
@@ -75,13 +90,13 @@ impl Node {
         ))
     }
 
-    /// The line, key, spelling and value of each scalar that is printed with another spelling.
-    fn converted<'a>(&'a self, key: &'a str) -> Vec<(usize, &'a str, &'a str, &'a Value)> {
+    /// The place, key, spelling and value of each scalar that is printed with another spelling.
+    fn converted<'a>(&'a self, key: &'a str) -> Vec<(Place, &'a str, &'a str, &'a Value)> {
         match &self.content {
             Content::Scalar { value: Ok(Value::String(_)) | Err(_), .. } => Vec::new(),
             Content::Scalar { value: Ok(value), text } => {
                 let printed = value.to_string();
-                Vec::from_iter((printed != *text).then_some((self.place.line, key, &**text, value)))
+                Vec::from_iter((printed != *text).then_some((self.place, key, &**text, value)))
             }
             Content::List(items) => items.iter().flat_map(|item| item.converted(key)).collect(),
             Content::Map(members) => {
@@ -119,8 +134,11 @@ mod tests {
                 (0..length).map(|_| parts[dice.below(parts.len() as u64) as usize]),
             );
             let node = read_value(&word).unwrap();
-            match node.to_value().ok().filter(|_| node.check_typed().is_ok()) {
+            match node.to_value().ok().filter(|_| node.check_typed(&word).is_ok()) {
                 None => counts[0] += 1,
+                Some(serde_json::Value::Bool(flag)) => {
+                    assert_eq!(flag.to_string(), word.to_lowercase());
+                }
                 Some(value) => {
                     assert_eq!(value.as_str().map_or(value.to_string(), str::to_owned), word);
                     counts[1 + usize::from(value.is_string())] += 1;
@@ -130,28 +148,57 @@ mod tests {
         assert!(counts.iter().all(|count| *count > 1000), "{counts:?}");
     }
 
+    fn typed(word: &str) -> Result<serde_json::Value, String> {
+        let node = read_value(word).map_err(|error| error.to_string())?;
+        node.check_typed(word)?;
+        node.to_value().map_err(|error| error.to_string())
+    }
+
     #[test]
-    fn a_refusal_names_a_spelling_that_passes() {
-        for (word, spelling) in [
-            ("01234", "668"),
-            ("0.50", "0.5"),
-            ("NO", "false"),
-            ("+49", "49"),
-            ("~", "null"),
-            ("0.0000001", "1e-7"),
-            ("[a, {b: 1_000}]", "1000"),
-            ("[1.10]", "1.1"),
+    fn a_word_with_one_meaning_passes() {
+        for (word, value) in [
+            ("True", json!(true)),
+            ("FALSE", json!(false)),
+            ("{'a': True, 'b': [False]}", json!({"a": true, "b": [false]})),
+            (r#"{"price": 1.50, "name": "tea"}"#, json!({"price": 1.5, "name": "tea"})),
+            ("[0.25, 0.50]", json!([0.25, 0.5])),
+            ("[1e-05, null]", json!([1e-5, null])),
+            ("1e-7", json!(1e-7)),
+            ("1.0", json!(1.0)),
+            ("'01'", json!("01")),
+            ("1e3", json!("1e3")),
+            ("089", json!("089")),
+            ("{a: '~'}", json!({"a": "~"})),
+            ("{a: {< file}}", json!({"a": {"< file": null}})),
         ] {
-            let refusal = read_value(word).unwrap().check_typed().unwrap_err();
-            assert!(refusal.contains(&format!("write {spelling} ")), "{refusal}");
-            let node = read_value(spelling).unwrap();
-            assert!(node.check_typed().is_ok() && !node.to_value().unwrap().is_string(), "{word}");
+            assert_eq!(typed(word), Ok(value), "{word}");
         }
-        for word in ["'01'", "1.0", "1e3", "089", "[1e-05, null]", "{a: {< file}}", "{a: '~'}"] {
-            assert_eq!(read_value(word).unwrap().check_typed(), Ok(()), "{word}");
+    }
+
+    #[test]
+    fn a_refusal_names_the_way_out_and_neither_the_word_nor_its_value() {
+        for (word, hidden, named) in [
+            ("012345", ["12345", "5349"], "a plain number"),
+            ("1.10", ["1.1"; 2], "a plain number"),
+            ("+49", ["49"; 2], "a plain number"),
+            ("0.0000001", ["0001", "1e-7"], "a plain number"),
+            ("NO", ["NO"; 2], "true or false"),
+            ("~", ["~"; 2], "write null"),
+            ("[a, {b: 7_000}]", ["7_000", "7000"], "column 9"),
+            ("[a,\n 1.10]", ["1.1"; 2], "line 2, column 2"),
+            ("{price: 1.70}", ["1.7"; 2], "column 9"),
+            ("[012]", ["012", "10"], "column 2"),
+            ("{a: }", ["{a"; 2], "write null"),
+            ("\"Blue\" #2", ["Blue"; 2], "closing mark"),
+            ("123456789012345678901234", ["12345"; 2], "quotes"),
+            ("[123456789012345678901234]", ["12345"; 2], "quotes"),
+            ("[12345e999]", ["12345"; 2], "quote"),
+            ("{pin: !!int x12345}", ["12345"; 2], "!!int"),
+        ] {
+            let refusal = typed(word).unwrap_err();
+            assert!(refusal.contains(named), "{word}: {refusal}");
+            assert!(!hidden.iter().any(|it| refusal.contains(it)), "{word}: {refusal}");
         }
-        assert!(read_value("{a: }").unwrap().check_typed().is_err());
-        assert!(read_value("\"Blue\" #2").is_err());
     }
 
     #[test]

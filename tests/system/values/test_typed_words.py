@@ -21,6 +21,8 @@ STORED = {
     "0.5": 0.5,
     "1.0": 1.0,
     "true": True,
+    "True": True,
+    '{"price": 1.50}': {"price": 1.5},
     "null": None,
     "": "",
     "1e3": "1e3",
@@ -31,20 +33,19 @@ STORED = {
     "'no'": "no",
     "[1, '010', false]": [1, "010", False],
 }
-# Each word, with the spelling of what YAML would make of it.
+# Each word, with what its refusal offers beside quotes.
 REFUSED = {
-    "01234": "668",
-    "1.10": "1.1",
-    "0.50": "0.5",
-    "0x1F": "31",
-    "+4930123": "4930123",
-    "12345_54321": "1234554321",
-    "NO": "false",
-    "on": "true",
-    "True": "true",
+    "01234": "a plain number",
+    "1.10": "a plain number",
+    "0.50": "a plain number",
+    "0x1F": "a plain number",
+    "+4930123": "a plain number",
+    "12345_54321": "a plain number",
+    "NO": "true or false",
+    "on": "true or false",
     "~": "null",
-    "[a, 1.10]": "1.1",
-    "{a: {b: off}}": "false",
+    "[a, 1.10]": "a plain number",
+    "{a: {b: off}}": "true or false",
 }
 DIGIT_PARTS = ["0", "1", "7", "10", "25", ".", "-"]
 NUMBER_PARTS = ["0", "0", "1", "7", "9", "10", ".", ".", "_", "-", "+", "e", "0x", "0o", "0b", ":"]
@@ -122,7 +123,7 @@ def test_a_word_with_one_meaning_is_stored(cluster, shell, path, word):
 def test_a_word_that_would_change_is_refused_with_both_ways_out(cluster, shell, path, word):
     before, line = revision(cluster), f"config set {path} {shlex.quote(word)}"
     said = shell(line, status=2)
-    assert f"write {REFUSED[word]} " in said and "--string" in said
+    assert f"write {REFUSED[word]}" in said and "--string" in said
     assert REFUSED[word] in shell(f"config_set {path} --value {shlex.quote(word)}", status=2)
     assert revision(cluster) == before
     shell(f"{line} --string")
@@ -142,6 +143,16 @@ def test_a_secret_is_always_a_string(cluster, shell, path, word):
         assert "warning" not in shell(f"config set {path}/{key} {shlex.quote(typed)} --secret")
         assert list(cluster.client.config_get(f"{path}/{key}")) == ["secret"]
     assert revealed(cluster, path) == {"bare": word, "quoted": word}
+
+
+@pytest.mark.parametrize("word", ["012345", "{pin: 012345}", "1234567890" * 3])
+def test_a_refusal_does_not_print_a_secret(cluster, shell, path, word):
+    cluster.client.config_set(path, "first", secret=True)
+    for command in ("config set", "config_set --path"):
+        value = "--value" * (command != "config set")
+        said = shell(f"{command} {path} {value} {shlex.quote(word)}", status=2)
+        assert "quotes" in said and "12345" not in said and "5349" not in said
+    assert revealed(cluster, path) == "first"
 
 
 def test_an_empty_secret_needs_quotes(cluster, shell, path, tmp_path):
@@ -203,12 +214,12 @@ def test_a_schema_cannot_spell_a_secret_out(shell, path):
 
 
 def random_words(count):
-    """Quoted words, lists, maps and files are YAML on purpose, and null sets no variable."""
+    """Quoted words and `False` are YAML on purpose, and null sets no variable."""
     words = {}
     while len(words) < count:
         parts = dice().choice([DIGIT_PARTS, NUMBER_PARTS, OTHER_PARTS, NUMBER_PARTS + OTHER_PARTS])
         word = "".join(dice().choices(parts, k=dice().randint(1, 4)))
-        if not word.lstrip().startswith(("'", '"')) and word != "null":
+        if not word.lstrip().startswith(("'", '"')) and word not in ("null", "False"):
             words[word] = None
     return list(words)
 
@@ -345,7 +356,7 @@ def test_the_console_reads_a_word_as_the_command_line_does(cluster):
     for word, value in STORED.items():
         assert json.dumps(read(word)["value"]) == json.dumps(value), word
     for word, spelling in REFUSED.items():
-        with pytest.raises(tiebeam.InvalidArguments, match=f"write {spelling} "):
+        with pytest.raises(tiebeam.InvalidArguments, match=f"write {spelling}"):
             read(word)
     assert read("{rack: 010, port: 8}", ["/rack"])["value"] == {"rack": "010", "port": 8}
 

@@ -69,8 +69,8 @@ impl CliJobParamValue {
             Err(error) => (Value::Null, Some(error.to_string())),
         };
         let is_blank = is_blank(&node, &source.text);
-        let checked =
-            if source.is_document { node.check_numbers(&source.text) } else { node.check_typed() };
+        let check = if source.is_document { Node::check_numbers } else { Node::check_typed };
+        let checked = check(&node, &source.text);
         let (source, doubt) = (Some((node, source)), checked.err());
         CliJobParamValue { value, text, source, doubt, error: wrong, is_blank }
     }

@@ -95,13 +95,8 @@ fn coerce_value(
         value if value.is_i64() => !types.iter().any(|wanted| matches_type(value, wanted)),
         _ => true,
     };
-    match given.doubt.take().filter(|_| !has_one_meaning) {
-        Some(_) if declared.secret => {
-            let why = format!("`{name}`: YAML would change a word of it, so put that in quotes");
-            return Err(CliError::usage(why));
-        }
-        Some(why) => return Err(CliError::usage(format!("`{name}`: {why}"))),
-        None => {}
+    if let Some(why) = given.doubt.take().filter(|_| !has_one_meaning) {
+        return Err(CliError::usage(format!("`{name}`: {why}")));
     }
     let is_seconds = name.ends_with("_s") || ["timeout", "volume_move_delay"].contains(&name);
     let is_number = types.iter().any(|it| ["integer", "number"].contains(&&**it));

@@ -53,7 +53,7 @@ fn parse_form_value(a: &RpcArguments) -> Result<Value, RpcError> {
     let mut node = yaml::read_value(text).map_err(unreadable)?;
     node.stringify_scalars_at(&strings);
     let value = node.to_value().map_err(unreadable)?;
-    node.check_typed().map_err(|why| invalid("text", why))?;
+    node.check_typed(text).map_err(|why| invalid("text", why))?;
     let mut warnings = Vec::new();
     let first_line = text.lines().next().unwrap_or_default();
     if value == text && first_line.split_once(": ").is_some_and(|(key, _)| !key.contains(' ')) {
