@@ -11,6 +11,7 @@ pub mod keywords;
 pub mod limits;
 mod meter;
 mod opaque_branches;
+mod references;
 mod subschemas;
 #[cfg(test)]
 mod tests;

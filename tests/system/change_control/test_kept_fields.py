@@ -338,7 +338,9 @@ def test_a_keyword_that_would_check_nothing_is_refused(cluster, path, case):
 def test_a_known_format_is_checked_and_own_keywords_pass(cluster, pipeline, path, is_defined):
     keys = {"mail": {"format": "email"}, "hidden": {"format": "email", "secret": True}}
     keys |= {"port": {"format": "uint16"}, "minimun": {"default": {"tpye": 1}}}
+    keys |= {"size": {"$ref": "#/definitions/units/size"}}
     schema = {"properties": keys, "x-owner": {"team": "shop"}}
+    schema["definitions"] = {"units": {"size": {"type": "integer"}}}
     definition, shell = {"schemas": {path: schema}}, Shell(pipeline.environment)
     pipeline.diff(definition, status=DIFFERS)
     if is_defined:
