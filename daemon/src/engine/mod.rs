@@ -58,7 +58,7 @@ use crate::local::observation_spool::AuditEventSpool;
 use crate::local::settings::NodeSettings;
 use crate::state::applied_state_publisher::AppliedStatePublisher;
 use crate::state::metrics::NodeMetrics;
-use crate::state::proposer::Proposer;
+use crate::state::proposer::{ProposeError, Proposer};
 use crate::state::raft_role::RaftLeadershipView;
 use arc_swap::ArcSwap;
 use std::path::PathBuf;
@@ -192,12 +192,34 @@ impl Engine {
     /// linearizable.
     ///
     /// # Errors
-    /// This node is not the master, or could not confirm its leadership in time.
-    pub async fn linearizable_state(
-        &self,
-    ) -> Result<Arc<State>, crate::state::proposer::ProposeError> {
+    /// No master has confirmed its leadership in time.
+    pub async fn linearizable_state(&self) -> Result<Arc<State>, ProposeError> {
         let index = self.proposer.read_index().await?;
         self.applied.wait_for_index(index).await;
         Ok(self.applied.state())
+    }
+
+    /// As [`Engine::linearizable_state`], for a read that only the master answers. It ends when
+    /// this node loses the lead, because one whose disk hangs applies no more entries.
+    ///
+    /// # Errors
+    /// This node is not the master, or could not confirm its leadership in time.
+    pub async fn master_state(&self) -> Result<Arc<State>, ProposeError> {
+        let mut role = self.role.clone();
+        tokio::select! {
+            biased;
+            _ = role.wait_for(|role| !role.leads) => Err(ProposeError::NotMaster),
+            state = self.linearizable_state() => self.ensure_master(state?),
+        }
+    }
+
+    /// Passes a confirmed State on.
+    ///
+    /// # Errors
+    /// This node has lost the lead. It may have applied changes that the new master has not applied
+    /// yet, so a client could see a change here, and miss it in its next read there.
+    pub fn ensure_master(&self, state: Arc<State>) -> Result<Arc<State>, ProposeError> {
+        let is_master = self.role.borrow().leadership().is_master(&state);
+        if is_master { Ok(state) } else { Err(ProposeError::NotMaster) }
     }
 }

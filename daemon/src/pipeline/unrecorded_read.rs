@@ -5,9 +5,7 @@ use super::environment::JobExecutionIdentity;
 use super::job_function_runner;
 use super::submit::{calling_user_and_time, find_job_definition};
 use crate::engine::Engine;
-use crate::state::proposer::ProposeError;
 use std::sync::Arc;
-use tiebeam_core::State;
 use tiebeam_core::job::call_validation::CallOptions;
 use tiebeam_core::job::declaration::ExecutionMode;
 use tiebeam_executor::job_call_admission;
@@ -32,7 +30,7 @@ pub async fn run_unrecorded_read(
         return Err(RpcError::new(ErrorCode::InvalidParameter, "this job always leaves a record")
             .field("volatile"));
     }
-    let state = confirmed_state(engine).await?;
+    let state = engine.master_state().await.map_err(|error| error.to_rpc_error(true))?;
     super::base_revision_check::check_base_revision(engine, &admitted, &state, false)?;
     let job_call_admission::AdmittedJobCall { user, params, nonce, request, kwargs, .. } = admitted;
     (job.declaration.state_check)(&state, calling_user_and_time(engine, &user), &params)?;
@@ -58,27 +56,4 @@ pub async fn run_unrecorded_read(
     result.result_warnings = plan.warnings;
     engine.metrics.volatile_reads.inc();
     Ok(result)
-}
-
-/// The State for a read, once a majority has confirmed that this node is the master.
-///
-/// # Errors
-/// `no_master` otherwise.
-pub async fn confirmed_state(engine: &Engine) -> Result<Arc<State>, RpcError> {
-    let state = engine.linearizable_state().await.map_err(|error| error.to_rpc_error(true))?;
-    ensure_master(engine, state)
-}
-
-/// Passes a confirmed State on.
-///
-/// # Errors
-/// `no_master` if this node is not the master.
-pub fn ensure_master(engine: &Engine, state: Arc<State>) -> Result<Arc<State>, RpcError> {
-    if !engine.role.borrow().leadership().is_master(&state) {
-        // Refuse the read, because this node has lost leadership. It may have applied committed
-        // changes that the new master has not applied yet. A client could then see a change here,
-        // and fail to find it in its next read on the new master.
-        return Err(ProposeError::NotMaster.to_rpc_error(true));
-    }
-    Ok(state)
 }

@@ -348,9 +348,9 @@ impl NodeHealthReporter for ClientRpcService {
         let engine = self.0.clone();
         Box::pin(async move {
             // A quorum must confirm the leadership within one election timeout.
-            let confirmed = engine.linearizable_state();
+            let confirmed = engine.master_state();
             let in_time = tokio::time::timeout(engine.cluster.election_timeout(), confirmed);
-            engine.is_master() && matches!(in_time.await, Ok(Ok(_))) && engine.is_master()
+            engine.is_master() && matches!(in_time.await, Ok(Ok(_)))
         })
     }
 

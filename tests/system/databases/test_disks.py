@@ -1,16 +1,14 @@
 """A hung, full or missing disk under an instance. Each disk is a real file system."""
 
 import os
-import signal
 import subprocess
 
 import psycopg
 import pytest
 
-from lab.cluster import PASSWORD, lacking, need, wait_for
-from lab.databases import Writers, paused, processes_in, send
-from lab.folders import disk_folder
-from lab.small_disks import READ_ONLY_BELOW
+from lab.cluster import PASSWORD, need, wait_for
+from lab.databases import Writers, paused
+from lab.small_disks import READ_ONLY_BELOW, mount_image
 
 
 def run(*argv):
@@ -20,17 +18,7 @@ def run(*argv):
 @pytest.fixture
 def site(make_site):
     """The first node's disk is an ext4 of 1 GiB on a loop device."""
-    if os.geteuid():
-        lacking("root, who may mount a file system")
-
-    def mount(site, stack):
-        disk, image = site.disk(site.nodes[0]), stack.enter_context(disk_folder()) / "disk.img"
-        run("mkfs.ext4", "-q", "-m", "0", image, "1G")
-        run("mount", "-o", "loop", image, disk)
-        stack.callback(run, "umount", "--lazy", disk)
-        stack.callback(lambda: send(processes_in(disk), signal.SIGKILL))
-
-    return make_site(prepare=mount)
+    return make_site(prepare=lambda site, stack: mount_image(stack, site.disk(site.nodes[0])))
 
 
 @pytest.mark.long

@@ -1,5 +1,6 @@
-"""File systems in memory whose size a test can change. All sizes are in MiB."""
+"""File systems that a test can resize or freeze. All sizes are in MiB."""
 
+import contextlib
 import os
 import shutil
 import signal
@@ -8,6 +9,7 @@ import threading
 
 from .cluster import PATIENCE, lacking, need, wait_for
 from .databases import processes_in, send
+from .folders import disk_folder
 from .neighbour import printed_by
 
 # With less free space, a primary is read-only.
@@ -25,6 +27,26 @@ def mount(stack, folder, size):
     printed_by(need("mount"), "-t", "tmpfs", "-o", f"size={size}M,mode=755", "none", folder)
     stack.callback(printed_by, need("umount"), "--lazy", folder)
     stack.callback(wait_for, "no server", lambda: not send(processes_in(folder), signal.SIGKILL))
+
+
+def mount_image(stack, folder):
+    """An ext4 of 1 GiB on a loop device. Unlike one in memory, it can be frozen."""
+    if os.geteuid():
+        lacking("root, who may mount a file system")
+    image = stack.enter_context(disk_folder()) / "disk.img"
+    printed_by(need("mkfs.ext4"), "-q", "-m", "0", image, "1G")
+    printed_by(need("mount"), "-o", "loop", image, folder)
+    stack.callback(printed_by, need("umount"), "--lazy", folder)
+    stack.callback(lambda: send(processes_in(folder), signal.SIGKILL))
+
+
+@contextlib.contextmanager
+def frozen(folder):
+    printed_by(need("fsfreeze"), "--freeze", folder)
+    try:
+        yield
+    finally:
+        printed_by(need("fsfreeze"), "--unfreeze", folder)
 
 
 def disks_of(size):

@@ -20,10 +20,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The time left for sending a command's device request, in microseconds. Returns `None` if this
 /// node is not the master.
 async fn remaining_send_time_if_master(engine: &Engine, command: (u64, &str)) -> Option<u64> {
-    let state = engine.linearizable_state().await.ok()?;
-    engine
-        .is_master()
-        .then(|| remaining_send_time_us(&state, command, engine.applied.cluster_time_us()))
+    let state = engine.master_state().await.ok()?;
+    Some(remaining_send_time_us(&state, command, engine.applied.cluster_time_us()))
 }
 
 async fn fetch_remaining_send_time(engine: &Engine, (job, key): &CommandId) -> Option<u64> {

@@ -10,7 +10,6 @@ use crate::engine::value_digests::{Encoded, Form};
 use crate::pipeline::environment::JobExecutionIdentity;
 use crate::pipeline::job_function_runner::run_job_function;
 use crate::pipeline::submit::find_job_definition;
-use crate::pipeline::unrecorded_read::ensure_master;
 use crate::state::proposer::ProposeError;
 use futures_util::future::select_all;
 use serde_json::{Value, json};
@@ -156,10 +155,11 @@ impl Watch<'_> {
     async fn confirmed_master_state(&self, time: Instant) -> Result<Arc<State>, RpcError> {
         let engine = self.engine;
         // The shared round gives up sooner than a master with a slow disk may need.
-        if !engine.catch_up_to(time).await {
-            engine.linearizable_state().await.map_err(|error| error.to_rpc_error(true))?;
-        }
-        ensure_master(engine, engine.applied.state())
+        let state = match engine.catch_up_to(time).await {
+            true => engine.ensure_master(engine.applied.state()),
+            false => engine.master_state().await,
+        };
+        state.map_err(|error| error.to_rpc_error(true))
     }
 
     /// Reads a State that has all changes from before `time`. This node may have been cut off
