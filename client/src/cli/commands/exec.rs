@@ -104,6 +104,29 @@ pub(super) fn run_checked(
     if result.result_code == 0 { Ok(result) } else { Err(Error::Job(Box::new(result))) }
 }
 
+/// As [`blocking::Client::run`], for a job that only waits. Prints each reason that it gives for
+/// that, also into a pipeline's log.
+pub(super) fn run_waiting_job(
+    session: &mut CliSession,
+    job: &str,
+    params: Value,
+) -> Result<ResultObject, CliError> {
+    let client = session.client()?;
+    let mut result = client.exec_within(job, params, &StartOptions::default(), INITIAL_WAIT)?;
+    let mut told = String::new();
+    while result.result_code == UNFINISHED {
+        let id = &result.result_jobid;
+        if let Some(text) = client.info(id)?["progress"]["text"].as_str().filter(|it| *it != told) {
+            session.print_note_to_stderr(text);
+            told = text.to_owned();
+        }
+        if client.wait(id, Some(progress_bar::POLL_INTERVAL))? {
+            result = client.result(id)?;
+        }
+    }
+    if result.result_code == 0 { Ok(result) } else { Err(Error::Job(Box::new(result)).into()) }
+}
+
 /// Says at once that a job is deferred into a freeze, while its caller can still choose another
 /// time. The job has started, so a failed question is no error.
 pub(super) fn warn_of_freeze(client: &blocking::Client, job: &str, options: &StartOptions) {

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use tiebeam_inventory::hostlist::compress_names;
 
+const MAY_BE_MISSING: &str = "servers may be missing: a node was lost or has just started";
 const POLL: Duration = Duration::from_millis(500);
 /// In the order of the table.
 const STATES: [(&str, TextColour); 4] = [
@@ -59,9 +60,7 @@ fn verdict(survey: &Value, is_over: bool) -> Option<Result<(), String>> {
     } else if !behind.is_empty() {
         is_over.then(|| Err(format!("the time is over; still behind: {}", compress_names(behind))))
     } else if survey["unknown_for_s"] != 0 {
-        let why =
-            "the time is over, and servers may be missing: a node was lost or has just started";
-        is_over.then(|| Err(why.to_owned()))
+        is_over.then(|| Err(format!("the time is over, and {MAY_BE_MISSING}")))
     } else if current.is_empty() {
         Some(Err("no matching server reports to the cluster".to_owned()))
     } else {
@@ -101,6 +100,7 @@ impl ServersCommand {
         params["coverage"] = json!(true);
         let client = session.client()?;
         let begun = Instant::now();
+        let mut has_told = false;
         loop {
             let read = client.run("template_servers", params.clone(), &StartOptions::volatile());
             let is_over = self.wait.is_none_or(|wait| begun.elapsed() >= wait);
@@ -122,6 +122,9 @@ impl ServersCommand {
                         print(session, &survey)?;
                         ended.map_err(|message| CliError::Failed { message, hint: None })?;
                         return Ok(CliExitStatus::Ok);
+                    }
+                    if survey["unknown_for_s"] != 0 && !std::mem::replace(&mut has_told, true) {
+                        session.print_note_to_stderr(&format!("waiting, because {MAY_BE_MISSING}"));
                     }
                 }
             }

@@ -69,9 +69,17 @@ fn readers<'a>(survey: &'a Survey, change: &JobRecord) -> Vec<&'a Server> {
         .collect()
 }
 
+fn reason_to_wait(is_server_behind: bool) -> &'static str {
+    if is_server_behind {
+        return "waiting for servers that lack the change: see `tiebeam template servers`";
+    }
+    "waiting for servers that may still reconnect, because a node was lost or has just started"
+}
+
 /// Returns the reason why the change has failed.
 pub(super) async fn wait(run: &Run, change: &JobRecord) -> Result<Option<String>, JobError> {
     let (mut pause_ms, mut revert_polls) = (POLL_MS[0], 0);
+    let mut told = None;
     let mut unread = change.result.result_revision.unwrap_or(0);
     while !change.change.is_empty() {
         run.ensure_not_stopped()?;
@@ -110,6 +118,10 @@ pub(super) async fn wait(run: &Run, change: &JobRecord) -> Result<Option<String>
         {
             warn_of_gone(run, &readers);
             return Ok(before.first().map(|server| describe_earlier_failure(run, server)));
+        }
+        let reason = reason_to_wait(has(ServerState::Behind).is_some() || failure.is_some());
+        if told.replace(reason) != Some(reason) {
+            run.report_progress(0, 1, reason);
         }
         run.clock().sleep(pause_ms).await;
         pause_ms = (pause_ms + pause_ms / 4).min(POLL_MS[1]);

@@ -118,7 +118,8 @@ impl ConfigWriteCliArgs {
         if !self.wait {
             return Ok(CliExitStatus::Ok);
         }
-        let waited = session.client()?.wait_for_rollouts(&change.result_jobid)?;
+        let params = params_without_nulls([("job_id", change.result_jobid.as_str().into())]);
+        let waited = super::exec::run_waiting_job(session, "template_wait", params)?;
         session.print_warnings(waited.result_warnings);
         for (name, end) in waited.result_output.iter().filter_map(Value::as_object).flatten() {
             if let Some(job) = end["job"].as_str() {
