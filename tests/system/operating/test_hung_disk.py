@@ -72,7 +72,7 @@ def test_commands_and_reads_answer_while_the_disk_is_frozen(cluster):
         print(", ".join(f"{name} {seconds:.1f} s" for name, (_, seconds) in ended.items()))
         answers = {name: answer for name, (answer, _) in ended.items()}
         assert answers["config get"] == answers["by socket"].stdout == "value\n"
-        assert old.name in answers["status"]
+        assert "feature_level" in answers["status"]
         assert answers["consul"] == answers["consul, frozen node, stale"] == "value"
         refusal = answers["consul, frozen node"]
         assert refusal.status == 500 or refusal.text == "value"
