@@ -57,6 +57,16 @@ const PINNED: &str = "
         d3985e7415a49dbd629b27f50edb435f551b2cb7b9c81bf4ce79e8a26e9c4e79
     fixtures/dd872d7/tokens.json
         ac97fdd6f18cd559be5227da09eb0dd212fc81bbe468295d1144ac6cb88db381
+    fixtures/e5d9fc90/answers.json
+        d9205480cfccbbf516b539ff84b82f9236aa5056b1f4d45e64f54f34a5f1baf9
+    fixtures/e5d9fc90/facts.json
+        fe08f453a28e5611c0d2250b2e8a13e9720de516e7ffafa81900f16213c6545c
+    fixtures/e5d9fc90/n11.tar.zst
+        be3c031affaa5bb79205bce9e04da183b739f1ddaa7a5d456766272021faeeb5
+    fixtures/e5d9fc90/render.tar.zst
+        26227f9694c1dea7d07bcdfdd9174dac6ee7c9e50d9fe108248568471b02f11c
+    fixtures/e5d9fc90/states.json
+        c2b2b1bab0aeeb1e682d7e551e9aa7d3952817fdc186003b7b327538745d3e7a
     fixtures/f9a292d6/answers.json
         c8d6aa4262ed0d6f2d8fbda4ff4a626551289bfdc8b94d2e97b98e26e9786c3e
     fixtures/f9a292d6/facts.json

@@ -3,9 +3,9 @@
 //! Each test runs again under libfaketime, so that nodes and clients all see the later date.
 
 use crate::e2e::released_6808c253::crash_time;
-use crate::e2e::released_c3dd9765::recording_time;
 use crate::e2e::released_data::recorded_node;
 use crate::e2e::released_f9a292d6::request_expiry;
+use crate::e2e::{released_c3dd9765, released_e5d9fc90};
 use tiebeam_tests::net::TestNetwork;
 use tiebeam_tests::program::command;
 use tiebeam_tests::{Options, ProgramOutput, need, run};
@@ -15,6 +15,7 @@ const GROUP: &str = "aged fixtures";
 /// A node's certificate is valid for one year.
 const LATER: &str = "+2y";
 const C3DD9765: &str = "e2e::released_c3dd9765::a_data_directory";
+const E5D9FC90: &str = "e2e::released_e5d9fc90::";
 
 fn run_at(offset: &str, argv: &[&str]) -> ProgramOutput {
     let mut faketime = command("faketime", &["-m", "--exclude-monotonic", "-f", offset]);
@@ -50,6 +51,18 @@ fn v1_works_with_expired_certificates() {
 }
 
 #[test]
+fn release_e5d9fc90_works_with_an_expired_certificate() {
+    assert_passes_later(&["e5d9fc90/n11"], E5D9FC90);
+}
+
+/// Its changes wait for a confirmation only that day.
+#[test]
+fn release_e5d9fc90_works_on_the_day_of_its_recording() {
+    let seconds = (released_e5d9fc90::recording_time().0 - wall_now().0) / 1_000_000 + 3600;
+    assert_passes_at(&format!("{seconds:+}"), &[], E5D9FC90);
+}
+
+#[test]
 fn release_c3dd9765_works_with_an_expired_certificate() {
     assert_passes_later(&["c3dd9765/n11"], C3DD9765);
 }
@@ -57,7 +70,7 @@ fn release_c3dd9765_works_with_an_expired_certificate() {
 /// Its kept secret and its override last only that day.
 #[test]
 fn release_c3dd9765_works_on_the_day_of_its_recording() {
-    let seconds = (recording_time().0 - wall_now().0) / 1_000_000 + 3600;
+    let seconds = (released_c3dd9765::recording_time().0 - wall_now().0) / 1_000_000 + 3600;
     assert_passes_at(&format!("{seconds:+}"), &[], C3DD9765);
 }
 
@@ -82,6 +95,13 @@ fn all_fixtures_replay_with_expired_certificates() {
 
 mod long {
     use super::*;
+
+    /// Earlier releases kept an old secret for only a day.
+    #[test]
+    fn release_e5d9fc90_works_on_the_day_before_its_kept_secret_expires() {
+        let seconds = (released_e5d9fc90::recording_time().0 - wall_now().0) / 1_000_000;
+        assert_passes_at(&format!("{:+}", seconds + 29 * 86_400), &[], E5D9FC90);
+    }
 
     #[test]
     fn release_f9a292d6_works_with_an_expired_certificate() {

@@ -36,6 +36,7 @@ mod released_c3dd9765;
 mod released_c5c898c;
 pub(crate) mod released_data;
 mod released_dd872d7;
+mod released_e5d9fc90;
 mod released_f9a292d6;
 pub(crate) mod reserve;
 mod restart;

@@ -24,14 +24,12 @@
 //! The node's address is fixed, so this file has only one test.
 
 use super::released_data::{
-    assert_responses_unchanged, fixture, fixture_path, recorded_node, stop_and_check, unpack,
-    wait_for_upgrade,
+    DAY_US, adopt_server, assert_responses_unchanged, fixture, fixture_path, recorded_node,
+    stop_and_check, unpack, wait_for_upgrade,
 };
 use serde_json::{Value, json};
-use std::fs;
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
-use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 use tiebeam_proto::ErrorCode;
 use tiebeam_proto::time::Time;
@@ -45,7 +43,6 @@ use tiebeamd::local::wall_clock::wall_now;
 const FEED_RECEIVER: &str = "127.0.7.91:20080";
 /// The folder in which `render.tar.zst` was recorded. The test writes nothing there.
 const RENDERED: &str = "/tmp/tiebeam-6808c253";
-const DAY_US: i64 = 86_400_000_000;
 
 #[test]
 fn a_data_directory_of_6808c253_opens_and_works() {
@@ -142,18 +139,10 @@ fn assert_template_has_second_edition(node: &TestNode) {
     assert!(diff.is_some_and(|diff| diff.contains("+port=8080 proxy=\n")), "{result}");
 }
 
-/// The state has absolute paths and root as the owner, so both become those of the test first.
 fn assert_render_knows_its_file(node: &TestNode) {
     let folder = unpack(&fixture_path("6808c253/render.tar.zst"), node, "render");
     let file = folder.join("shop.conf");
-    let owner = file.metadata().expect("the rendered file");
-    for name in ["shop.yaml", "state/templates/shop/record.json"] {
-        let moved = read(&folder.join(name))
-            .replace(RENDERED, &folder.display().to_string())
-            .replace("\"uid\":0", &format!("\"uid\":{}", owner.uid()))
-            .replace("\"gid\":0", &format!("\"gid\":{}", owner.gid()));
-        fs::write(folder.join(name), moved).expect("a file of the test");
-    }
+    adopt_server(&folder, RENDERED);
     let render = |state: &str| {
         let mut client = command(client_program(), &["render"]);
         client.arg(folder.join("shop.yaml")).arg("--state").arg(folder.join(state));

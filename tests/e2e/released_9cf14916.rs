@@ -27,8 +27,8 @@
 //! The node's address is fixed, so this file has only one test.
 
 use super::released_data::{
-    assert_contains, assert_responses_unchanged, fixture, recorded_node, stop_and_check,
-    wait_for_upgrade,
+    assert_contains, assert_refused, assert_responses_unchanged, fixture, output_as, recorded_node,
+    stop_and_check, wait_for_upgrade,
 };
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -88,20 +88,6 @@ fn staff_number() -> Login {
 
 fn config(node: &TestNode, path: &str) -> Value {
     node.output("config_get", json!({"path": path}))
-}
-
-#[track_caller]
-fn output_as(node: &TestNode, login: &Login, job: &str, params: Value) -> Value {
-    let mut result = node.exec_as(login, job, params);
-    assert_eq!(result["result_code"], 0, "{job}: {result}");
-    result["result_output"].take()
-}
-
-#[track_caller]
-fn assert_refused(node: &TestNode, login: &Login, job: &str, params: Value, code: ErrorCode) {
-    let answer = node.call(login, "job_exec", json!([job, {"params": params}]));
-    let error = answer.expect_err("the call makes no job");
-    assert_eq!(error["code"], code.number(), "{job}: {error}");
 }
 
 /// None of these users may read the metrics, so 403 shows that the login itself was accepted.

@@ -26,8 +26,8 @@
 //! is fixed, so the other test has a network of its own.
 
 use super::released_data::{
-    assert_contains, assert_responses_unchanged, fixture, recorded_node, stop_and_check,
-    wait_for_upgrade,
+    DAY_US, assert_contains, assert_responses_unchanged, config, fixture, recorded_node,
+    still_holds, stop_and_check, time, wait_for_upgrade,
 };
 use serde_json::{Value, json};
 use tiebeam_proto::ErrorCode;
@@ -37,9 +37,6 @@ use tiebeam_tests::{Login, Options, TestNode};
 use tiebeamd::local::wall_clock::wall_now;
 use tiebeamd::program::offline_state::OfflineRaftStorage;
 
-/// Longer than the recording took, and than the test can take.
-const HOUR_US: i64 = 3_600_000_000;
-const DAY_US: i64 = 24 * HOUR_US;
 const PROBLEM: &str = "rollout/web#no_nodes";
 
 #[test]
@@ -79,22 +76,8 @@ fn fact(name: &str) -> Value {
     fixture("c3dd9765/facts.json")[name].take()
 }
 
-fn time(text: &Value) -> Time {
-    Time::parse(text.as_str().expect("a text")).expect("a time")
-}
-
 pub(super) fn recording_time() -> Time {
     time(&fact("begun"))
-}
-
-/// Whether something that was recorded for this long still holds. `None` around its expiry.
-fn still_holds(length_us: i64) -> Option<bool> {
-    let left_us = recording_time().0 + length_us - wall_now().0;
-    (left_us.abs() > HOUR_US).then_some(left_us > 0)
-}
-
-fn config(node: &TestNode, path: &str) -> Value {
-    node.output("config_get", json!({"path": path, "reveal": true}))
 }
 
 fn set(node: &TestNode, user: &str, path: &str, value: Value) -> Result<Value, Value> {
@@ -116,7 +99,7 @@ fn run_and_undo(node: &TestNode, job: &str, params: Value) {
 }
 
 fn assert_freeze_and_override_hold_until_they_expire(node: &TestNode) {
-    let Some(is_frozen) = still_holds(90 * DAY_US) else { return };
+    let Some(is_frozen) = still_holds(recording_time(), 90 * DAY_US) else { return };
     if !is_frozen {
         assert_set_ends(node, "admin", "app/shop/pool", json!(50), "OK");
         return;
@@ -126,7 +109,7 @@ fn assert_freeze_and_override_hold_until_they_expire(node: &TestNode) {
                         "jobs": ["command_run"], "group": "oncall"});
     assert_contains(&node.output("cluster_freeze_list", json!({})), &json!([freeze]), "freezes");
     assert_set_ends(node, "admin", "app/shop/pool", json!(50), "DECLINED");
-    if let Some(may_pass) = still_holds(DAY_US) {
+    if let Some(may_pass) = still_holds(recording_time(), DAY_US) {
         let outcome = if may_pass { "OK" } else { "DECLINED" };
         assert_set_ends(node, "ann", "app/shop/pool", json!(60), outcome);
     }
@@ -135,7 +118,7 @@ fn assert_freeze_and_override_hold_until_they_expire(node: &TestNode) {
 }
 
 fn assert_kept_secret_returns_until_it_expires(node: &TestNode) {
-    let Some(is_kept) = still_holds(DAY_US) else { return };
+    let Some(is_kept) = still_holds(recording_time(), DAY_US) else { return };
     let result = node.exec("config_undo", json!({"revision": fact("replaced"), "secrets": true}));
     if is_kept {
         let first = json!({"host": "db1", "password": "the first one"});

@@ -16,19 +16,25 @@ use crate::e2e::incidents::{
     IncidentRng, KillOnDropCluster, job_id, node_name, options, wait_for_facts, what_happened,
 };
 use serde_json::{Value, json};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use tiebeam_core::replicated_state::FEATURE_LEVEL;
-use tiebeam_proto::chain;
+use tiebeam_proto::time::Time;
+use tiebeam_proto::{ErrorCode, chain};
 use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::failover::consistency;
-use tiebeam_tests::program::tiebeamd_command;
-use tiebeam_tests::{Options, TestNode, Wire, run};
+use tiebeam_tests::node::read;
+use tiebeam_tests::program::{client_program, command, tiebeamd_command};
+use tiebeam_tests::{Login, Options, TestNode, Wire, run};
 use tiebeamd::local::node_identity::NodeIdentity;
+use tiebeamd::local::wall_clock::wall_now;
 use tiebeamd::program::offline_state::OfflineRaftStorage;
 
+/// Longer than a recording took, and than a test can take.
+pub const HOUR_US: i64 = 3_600_000_000;
+pub const DAY_US: i64 = 24 * HOUR_US;
 /// Number of log entries between two compared State digests.
 const DIGEST_INTERVAL: usize = 10;
 /// Size limit of a compressed data directory.
@@ -41,7 +47,10 @@ fn state_digests(data: &Path) -> Value {
     let stored = OfflineRaftStorage::read(data).expect("snapshots and log");
     let own = NodeIdentity::read(data).expect("an identity").raft_id();
     let last = stored.replay_committed(own).expect("a State").state.applied;
-    let indices = (1..last).step_by(DIGEST_INTERVAL).chain([last]);
+    // The log of a restored cluster begins at 1,000,000,000.
+    let floor = stored.log().floor.index;
+    let first = 1 + floor.saturating_sub(1) / DIGEST_INTERVAL as u64 * DIGEST_INTERVAL as u64;
+    let indices = (first..last).step_by(DIGEST_INTERVAL).chain([last]);
     let at = |index| {
         let state = stored.replay_committed_to(index, own).ok()?.state;
         Some((index.to_string(), json!(chain::to_text(&state.state_digest()))))
@@ -80,7 +89,7 @@ fn every_recorded_folder_replays_to_the_same_states() {
             folders += 1;
         }
     }
-    assert!(folders >= 8);
+    assert!(folders >= 9);
 }
 
 #[track_caller]
@@ -102,7 +111,7 @@ pub fn recorded_node(name: &str, options: Options) -> TestNode {
     let packed = fixture_path(&format!("{name}.tar.zst"));
     node.data = unpack(&packed, &node, "released");
     node.ca_file = node.data.join("keys/ca.crt");
-    let settings = tiebeam_tests::node::read(&node.data.join("tiebeamd.yaml"));
+    let settings = read(&node.data.join("tiebeamd.yaml"));
     let listen = settings.lines().find_map(|line| line.strip_prefix("listen: "));
     node.address = listen.and_then(|text| text.trim_matches('"').parse().ok()).expect("an address");
     node
@@ -113,7 +122,58 @@ pub fn fixture_path(name: &str) -> PathBuf {
 }
 
 pub fn fixture(name: &str) -> Value {
-    serde_json::from_str(&tiebeam_tests::node::read(&fixture_path(name))).expect("JSON")
+    serde_json::from_str(&read(&fixture_path(name))).expect("JSON")
+}
+
+pub fn time(text: &Value) -> Time {
+    Time::parse(text.as_str().expect("a text")).expect("a time")
+}
+
+/// Whether something that was recorded for this long still holds. `None` around its expiry.
+pub fn still_holds(recorded: Time, length_us: i64) -> Option<bool> {
+    let left_us = recorded.0 + length_us - wall_now().0;
+    (left_us.abs() > HOUR_US).then_some(left_us > 0)
+}
+
+/// Returns a value with its secrets in clear.
+pub fn config(node: &TestNode, path: &str) -> Value {
+    node.output("config_get", json!({"path": path, "reveal": true}))
+}
+
+#[track_caller]
+pub fn output_as(node: &TestNode, login: &Login, job: &str, params: Value) -> Value {
+    let mut result = node.exec_as(login, job, params);
+    assert_eq!(result["result_code"], 0, "{job}: {result}");
+    result["result_output"].take()
+}
+
+#[track_caller]
+pub fn assert_refused(node: &TestNode, login: &Login, job: &str, params: Value, code: ErrorCode) {
+    let answer = node.call(login, "job_exec", json!([job, {"params": params}]));
+    let error = answer.expect_err("the call makes no job");
+    assert_eq!(error["code"], code.number(), "{job}: {error}");
+}
+
+/// Adapts the files of `tiebeam render` that were recorded in the folder `recorded`. They have
+/// absolute paths and root as the owner, so both become those of the test.
+pub fn adopt_server(server: &Path, recorded: &str) {
+    let owner = server.join("shop.conf").metadata().expect("the rendered file");
+    for name in ["shop.yaml", "state/templates/shop/record.json"] {
+        let moved = read(&server.join(name))
+            .replace(recorded, &server.display().to_string())
+            .replace("\"uid\":0", &format!("\"uid\":{}", owner.uid()))
+            .replace("\"gid\":0", &format!("\"gid\":{}", owner.gid()));
+        std::fs::write(server.join(name), moved).expect("a file of the test");
+    }
+}
+
+/// Returns `tiebeam` in the server's folder, without a login. No word of the line has a space.
+pub fn client_on_server(node: &TestNode, server: &Path, line: &str) -> Command {
+    let mut client = command(client_program(), &Vec::from_iter(line.split(' ')));
+    client.current_dir(server).env("HOME", server).env("XDG_CONFIG_HOME", server);
+    client.env("TIEBEAM_URL", format!("https://{}", node.address));
+    client.env("TIEBEAM_CA", &node.ca_file);
+    client
 }
 
 /// A recorded certificate may have expired, and the node renews it only once there is a master.

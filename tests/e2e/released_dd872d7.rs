@@ -20,7 +20,7 @@
 //! The node's address is fixed, so this file has only one test.
 
 use super::released_data::{
-    assert_contains, assert_responses_unchanged, fixture, fixture_path, recorded_node,
+    assert_contains, assert_responses_unchanged, fixture, fixture_path, output_as, recorded_node,
     stop_and_check, wait_for_upgrade,
 };
 use serde_json::{Value, json};
@@ -78,13 +78,6 @@ fn bob() -> Login {
 
 fn config(node: &TestNode, path: &str) -> Value {
     node.output("config_get", json!({"path": path}))
-}
-
-#[track_caller]
-fn output_as(node: &TestNode, login: &Login, job: &str, params: Value) -> Value {
-    let mut result = node.exec_as(login, job, params);
-    assert_eq!(result["result_code"], 0, "{job}: {result}");
-    result["result_output"].take()
 }
 
 fn assert_tokens_work(node: &TestNode) {

@@ -22,31 +22,28 @@
 //! address is fixed, so this file has only one test.
 
 use super::released_data::{
-    assert_contains, assert_responses_unchanged, fixture, fixture_path, recorded_node,
-    stop_and_check, unpack, wait_for_upgrade,
+    HOUR_US, adopt_server, assert_contains, assert_responses_unchanged, client_on_server, config,
+    fixture, fixture_path, recorded_node, stop_and_check, unpack, wait_for_upgrade,
 };
 use serde_json::{Value, json};
 use std::fs;
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use tiebeam_proto::ErrorCode;
 use tiebeam_proto::time::Time;
 use tiebeam_testkit::eventually;
 use tiebeam_tests::node::read;
-use tiebeam_tests::program::{client_program, command};
 use tiebeam_tests::{Login, Options, ProgramOutput, TestNode, Wire, run};
 use tiebeamd::local::wall_clock::wall_now;
 
 /// The folder in which `render.tar.zst` was recorded. The test writes nothing there.
 const RENDERED: &str = "/tmp/tiebeam-f9a292d6";
 const RECORDED_TEXT: &str = "listen 8443 weight 2.0\n";
-/// Longer than the test can take.
-const HOUR_US: i64 = 3_600_000_000;
 
 #[test]
 fn a_data_directory_of_f9a292d6_opens_and_works() {
     let mut node = recorded_node("f9a292d6/n11", Options::default());
-    let server = unpack_server(&node);
+    let server = unpack(&fixture_path("f9a292d6/render.tar.zst"), &node, "render");
+    adopt_server(&server, RENDERED);
     assert_caches_serve_without_the_cluster(&node, &server);
     node.run();
     wait_for_upgrade(&node);
@@ -73,10 +70,6 @@ pub(super) fn request_expiry() -> Time {
 
 fn exec(node: &TestNode, login: &Login, job: &str, kwargs: Value) -> Result<Value, Value> {
     node.call(login, "job_exec", json!([job, kwargs]))
-}
-
-fn config(node: &TestNode, path: &str) -> Value {
-    node.output("config_get", json!({"path": path, "reveal": true}))
 }
 
 #[track_caller]
@@ -171,26 +164,9 @@ fn assert_ca_rotation_finishes(node: &TestNode) {
     eventually("that CA signs again", || Wire::tls(node.address, &new_ca, None).is_ok());
 }
 
-/// The state has absolute paths and root as the owner, so both become those of the test.
-fn unpack_server(node: &TestNode) -> PathBuf {
-    let folder = unpack(&fixture_path("f9a292d6/render.tar.zst"), node, "render");
-    let owner = folder.join("shop.conf").metadata().expect("the rendered file");
-    for name in ["shop.yaml", "state/templates/shop/record.json"] {
-        let moved = read(&folder.join(name))
-            .replace(RENDERED, &folder.display().to_string())
-            .replace("\"uid\":0", &format!("\"uid\":{}", owner.uid()))
-            .replace("\"gid\":0", &format!("\"gid\":{}", owner.gid()));
-        fs::write(folder.join(name), moved).expect("a file of the test");
-    }
-    folder
-}
-
-/// Runs `tiebeam` in the server's folder. No word of the line has a space.
 fn tiebeam(node: &TestNode, server: &Path, line: &str) -> ProgramOutput {
-    let mut client = command(client_program(), &Vec::from_iter(line.split(' ')));
-    client.current_dir(server).env("HOME", server).env("XDG_CONFIG_HOME", server);
-    client.env("TIEBEAM_URL", format!("https://{}", node.address));
-    client.env("TIEBEAM_CA", &node.ca_file).env("TIEBEAM_USER", "admin");
+    let mut client = client_on_server(node, server, line);
+    client.env("TIEBEAM_USER", "admin");
     run(client.env("TIEBEAM_PASSWORD_FILE", &node.password_file), "")
 }
 
