@@ -13,7 +13,7 @@ use super::request::audit_details::request_facts;
 use super::request::body;
 use super::request::credentials::{self, ParsedCredentials};
 use super::request::router::discard_body_and_respond;
-use super::service_trait::RpcCallContext;
+use super::service_trait::{CallPolicy, RpcCallContext};
 use http::header::{
     CONTENT_RANGE, ETAG, EXPECT, HeaderValue, IF_MATCH, IF_NONE_MATCH, IF_RANGE, RANGE,
     X_CONTENT_TYPE_OPTIONS,
@@ -111,6 +111,7 @@ fn parse_request(
         caller: None,
         facts: Arc::new(request_facts(FILES_PROTOCOL, parts, &connection.peer, node, None, bytes)),
         source: connection.peer.login_throttling_source(),
+        policy: CallPolicy::default(),
         stop: connection.shared.drain.stop_token().clone(),
     };
     let tags = |name| {

@@ -13,6 +13,7 @@ use super::consul::{KeyListing, KeyQuery};
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use http::StatusCode;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -20,10 +21,6 @@ use tiebeam_proto::record::RequestFacts;
 use tiebeam_proto::{ErrorCode, Params, RpcError, sign_on};
 use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
-
-/// The protocol name of calls from `/api/v1`. A follower forwards such calls to the master instead
-/// of redirecting them, because clients drop their credentials on a redirect.
-pub const API_V1_PROTOCOL: &str = "api";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AuthMethod {
@@ -240,6 +237,28 @@ pub enum WebSocketLoginValidity {
     Revoked,
 }
 
+/// How the endpoint at which a call has arrived wants it served.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CallPolicy {
+    /// Whether a follower forwards the call to the master, whatever its settings say.
+    pub forwards: bool,
+    pub awaits: Awaits,
+}
+
+/// Who must have a change before its caller gets the result.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Awaits {
+    #[default]
+    AllMembers,
+    Majority,
+}
+
+impl CallPolicy {
+    /// For clients that would drop their credentials on a redirect.
+    pub const FORWARD: CallPolicy = CallPolicy { forwards: true, awaits: Awaits::AllMembers };
+}
+
 /// The context of an RPC call: its caller, request details, source and cancellation token.
 #[derive(Clone)]
 pub struct RpcCallContext {
@@ -248,6 +267,7 @@ pub struct RpcCallContext {
     /// The request's details for the job's history record. The service fills in `request_id`.
     pub facts: Arc<RequestFacts>,
     pub source: LoginSourceAddress,
+    pub policy: CallPolicy,
     /// Cancelled when this node drains, or on `/ws` when the session's login is revoked. A waiting
     /// call then returns immediately.
     pub stop: CancellationToken,

@@ -20,7 +20,7 @@ use super::rpc::method_table::{
     SerializedResponse, WebSocketSubscriber, error_reply, login_ended_error,
 };
 use super::service_trait::{
-    AuthenticatedCaller, MasterLocation, RpcMethodPlacement, WebSocketLoginValidity,
+    AuthenticatedCaller, CallPolicy, MasterLocation, RpcMethodPlacement, WebSocketLoginValidity,
 };
 use http::request::Parts;
 use http::{Request, StatusCode};
@@ -242,6 +242,7 @@ impl WebSocketSession {
             caller: Some(Arc::clone(&self.caller)),
             facts: Arc::new(facts),
             source: self.connection.peer.login_throttling_source(),
+            policy: CallPolicy::default(),
             stop: self.stop.clone(),
             response_charges: Arc::default(),
             sign_on_error: Default::default(),

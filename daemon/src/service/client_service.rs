@@ -26,11 +26,10 @@ use tiebeamd_front::bucket_request_types::{
 };
 use tiebeamd_front::consul::{KeyListing, KeyQuery};
 use tiebeamd_front::service_trait::{
-    API_V1_PROTOCOL, AlertState, AuthenticatedCaller, CallerAuthenticator, DaemonApiService,
-    LoginError, LoginSourceAddress, MasterHostAndName, MasterLocation, NodeHealthReporter,
-    NodeJoinHttpRequest, RequestCredentials, RpcCallContext, RpcMethodDirectory,
-    RpcMethodPlacement, RpcResult, SubscriberEventStream, WebConsoleLoginCredential,
-    WebSocketLoginValidity,
+    AlertState, AuthenticatedCaller, CallerAuthenticator, DaemonApiService, LoginError,
+    LoginSourceAddress, MasterHostAndName, MasterLocation, NodeHealthReporter, NodeJoinHttpRequest,
+    RequestCredentials, RpcCallContext, RpcMethodDirectory, RpcMethodPlacement, RpcResult,
+    SubscriberEventStream, WebConsoleLoginCredential, WebSocketLoginValidity,
 };
 use zeroize::Zeroizing;
 
@@ -167,8 +166,7 @@ impl DaemonApiService for ClientRpcService {
         let class = self.method_placement(&method);
         let may_forward = self.forwards_to_master()
             || call.source == LoginSourceAddress::Unix
-            || call.facts.protocol == API_V1_PROTOCOL
-            || call.facts.path == tiebeamd_front::web_console::RPC
+            || call.policy.forwards
             || self.can_answer_without_master(&method, &params);
         Box::pin(async move {
             if class != RpcMethodPlacement::Master || !may_forward {

@@ -18,7 +18,7 @@ use std::time::Duration;
 use tiebeam_proto::record::RequestFacts;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 use tiebeamd_front::service_trait::{
-    AuthMethod, AuthenticatedCaller, LoginSourceAddress, RpcCallContext,
+    AuthMethod, AuthenticatedCaller, CallPolicy, LoginSourceAddress, RpcCallContext,
 };
 use tokio::time::Instant;
 
@@ -47,6 +47,8 @@ pub struct ForwardedCall {
     #[serde(default)]
     pub caller: Option<ForwardedCallerIdentity>,
     pub facts: RequestFacts,
+    #[serde(default)]
+    pub policy: CallPolicy,
     /// The client's address; `None` for the unix socket.
     #[serde(default)]
     pub source: Option<IpAddr>,
@@ -189,6 +191,7 @@ pub async fn call_master(
         params,
         caller: call.caller.as_deref().map(ForwardedCallerIdentity::from_caller),
         facts: (*call.facts).clone(),
+        policy: call.policy,
         source: match call.source {
             LoginSourceAddress::Address(address) => Some(address),
             LoginSourceAddress::Unix => None,

@@ -202,7 +202,7 @@ async fn run_forwarded_call(
     if !engine.is_master() {
         return Err(RpcError::new(ErrorCode::NoMaster, "this node is not the master"));
     }
-    let ForwardedCall { method, params, caller, facts, source, number } = forwarded;
+    let ForwardedCall { method, params, caller, facts, policy, source, number } = forwarded;
     let caller = match caller {
         None => None,
         Some(stated) => {
@@ -217,6 +217,7 @@ async fn run_forwarded_call(
         caller,
         facts: Arc::new(facts),
         source: source.map_or(LoginSourceAddress::Unix, LoginSourceAddress::Address),
+        policy,
         stop,
     };
     crate::service::rpc_methods::dispatch_call(engine.clone(), call, &method, params)

@@ -21,7 +21,7 @@ use super::request::credentials::{
 use super::request::origin_check;
 use super::request::router::authenticate;
 use super::rpc::dispatch::DispatchContext;
-use super::service_trait::API_V1_PROTOCOL;
+use super::service_trait::CallPolicy;
 use super::web_console;
 use http::header::{ALLOW, HeaderValue, RETRY_AFTER};
 use http::request::Parts;
@@ -33,6 +33,8 @@ use std::sync::Arc;
 use tiebeam_proto::outcome::UNFINISHED;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 
+/// The protocol that the record of a call by these routes names.
+const PROTOCOL: &str = "api";
 /// The prefix of all routes.
 pub const PREFIX: &str = "/api/v1";
 /// The prefix of `/api/v2/reboot`, the only route outside `/api/v1`. It exists for compatibility
@@ -93,6 +95,7 @@ pub async fn handle_request(
     connection: &AcceptedHttpConnection,
     parts: &mut Parts,
     body: &mut Incoming,
+    policy: CallPolicy,
 ) -> HttpResponse {
     if parts.method == Method::OPTIONS {
         let methods = allowed_methods(parts.uri.path());
@@ -102,7 +105,7 @@ pub async fn handle_request(
         return answer;
     }
     let service = connection.shared.service.as_ref();
-    let context = match log_in(connection, parts).await {
+    let context = match log_in(connection, parts, policy).await {
         Ok(context) => context,
         Err(answer) => {
             if parts.headers.contains_key(http::header::AUTHORIZATION) {
@@ -130,10 +133,11 @@ pub async fn handle_request(
     }
 }
 
-/// Verifies the request's credentials. Calls in the returned context are forwarded to the master.
+/// Verifies the request's credentials.
 pub(crate) async fn log_in(
     connection: &AcceptedHttpConnection,
     parts: &Parts,
+    policy: CallPolicy,
 ) -> Result<DispatchContext, HttpResponse> {
     let ParsedCredentials::Login(credentials) =
         extract_credentials(&parts.headers, &connection.peer)
@@ -143,9 +147,8 @@ pub(crate) async fn log_in(
     let caller = authenticate(connection, parts, credentials).await?;
     let node_id = connection.shared.service.node_id();
     let bytes = super::request::body::content_length(&parts.headers).unwrap_or(0);
-    let facts =
-        request_facts(API_V1_PROTOCOL, parts, &connection.peer, node_id, Some(&caller), bytes);
-    Ok(DispatchContext::new(connection, Some(caller), Arc::new(facts)))
+    let facts = request_facts(PROTOCOL, parts, &connection.peer, node_id, Some(&caller), bytes);
+    Ok(DispatchContext::new(connection, Some(caller), Arc::new(facts), policy))
 }
 
 async fn serve_route(

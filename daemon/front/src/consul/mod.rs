@@ -15,6 +15,7 @@ use crate::http_response::{self, HttpResponse};
 use crate::request::body::{self, BodyError};
 use crate::request::router::discard_body_and_respond;
 use crate::rpc::dispatch::DispatchContext;
+use crate::service_trait::CallPolicy;
 use http::request::Parts;
 use http::{Method, StatusCode};
 use hyper::body::Incoming;
@@ -61,16 +62,21 @@ pub(crate) async fn handle_request(
     connection: &AcceptedHttpConnection,
     mut parts: Parts,
     mut body: Incoming,
+    policy: CallPolicy,
 ) -> HttpResponse {
-    let served = serve(connection, &mut parts, &mut body).await;
+    let served = serve(connection, &mut parts, &mut body, policy).await;
     let answer = served.unwrap_or_else(|Refusal(status, text)| {
         http_response::text_without_newline(status, &text.replace(char::is_control, " "))
     });
     discard_body_and_respond(&parts, body, answer).await
 }
 
-async fn log_in(connection: &AcceptedHttpConnection, parts: &Parts) -> Result<DispatchContext> {
-    api_v1::log_in(connection, parts).await.map_err(|answer| {
+async fn log_in(
+    connection: &AcceptedHttpConnection,
+    parts: &Parts,
+    policy: CallPolicy,
+) -> Result<DispatchContext> {
+    api_v1::log_in(connection, parts, policy).await.map_err(|answer| {
         let (status, text) = match answer.status().is_server_error() {
             true => (StatusCode::INTERNAL_SERVER_ERROR, "this node cannot check the login now"),
             false => (
@@ -107,6 +113,7 @@ async fn serve(
     connection: &AcceptedHttpConnection,
     parts: &mut Parts,
     body: &mut Incoming,
+    policy: CallPolicy,
 ) -> Result<HttpResponse> {
     // Health checks send no token, and `/master` tells the same without one.
     if parts.method == Method::GET && parts.uri.path() == LEADER {
@@ -115,7 +122,7 @@ async fn serve(
     }
     let query = Query::of(parts);
     query.move_token(parts);
-    let context = log_in(connection, parts).await?;
+    let context = log_in(connection, parts, policy).await?;
     query.check_supported()?;
     let (route, service) = (&parts.uri.path()[PREFIX.len()..], &context.shared.service);
     let Some(key) = route.strip_prefix("kv/").or((route == "kv").then_some("")) else {

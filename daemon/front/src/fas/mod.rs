@@ -17,6 +17,7 @@ use crate::http_response::{self, HttpResponse};
 use crate::request::body;
 use crate::request::credentials::basic_challenge_response;
 use crate::request::router::{body_error_response, discard_body_and_respond};
+use crate::service_trait::CallPolicy;
 use calls::Calls;
 use http::StatusCode;
 use http::header::{LOCATION, WWW_AUTHENTICATE};
@@ -43,8 +44,9 @@ pub async fn handle_request(
     connection: &AcceptedHttpConnection,
     mut parts: Parts,
     mut body: Incoming,
+    policy: CallPolicy,
 ) -> HttpResponse {
-    let calls = match api_v1::log_in(connection, &parts).await {
+    let calls = match api_v1::log_in(connection, &parts, policy).await {
         Ok(context) => Calls(context),
         Err(answer) if answer.status() == StatusCode::UNAUTHORIZED => {
             return discard_body_and_respond(&parts, body, unauthorized(&answer)).await;

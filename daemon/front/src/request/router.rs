@@ -17,8 +17,8 @@ use crate::http_response::{self, HttpResponse, TIEBEAM_APPLIED};
 use crate::rpc::body::RpcRequest;
 use crate::rpc::dispatch::DispatchContext;
 use crate::service_trait::{
-    AuthenticatedCaller, ClientCertificate, LoginError, MasterLocation, RequestCredentials,
-    RpcMethodPlacement,
+    AuthenticatedCaller, Awaits, CallPolicy, ClientCertificate, LoginError, MasterLocation,
+    RequestCredentials, RpcMethodPlacement,
 };
 use crate::{
     api_v1, bucket_endpoint, consul, fas, join_endpoint, status_endpoints, web_console, websocket,
@@ -86,6 +86,15 @@ impl Endpoint {
             Endpoint::Fas | Endpoint::Consul => "GET, POST, PUT, DELETE",
             Endpoint::Facade(methods) | Endpoint::Console(methods) => methods,
             _ => "GET, HEAD",
+        }
+    }
+
+    const fn call_policy(self) -> CallPolicy {
+        match self {
+            // Each read of Consul's API is linearizable, so a majority is enough for its writes.
+            Endpoint::Consul => CallPolicy { forwards: true, awaits: Awaits::Majority },
+            Endpoint::Facade(_) | Endpoint::Fas | Endpoint::ConsoleRpc => CallPolicy::FORWARD,
+            _ => CallPolicy { forwards: false, awaits: Awaits::AllMembers },
         }
     }
 
@@ -184,7 +193,7 @@ async fn route_request(
         let response = http_response::method_not_allowed(found.allowed_methods());
         return discard_body_and_respond(&parts, body, response).await;
     }
-    let service = connection.shared.service.as_ref();
+    let (service, policy) = (connection.shared.service.as_ref(), found.call_policy());
     match found {
         Endpoint::Rpc | Endpoint::Rest | Endpoint::ConsoleRpc => {
             handle_rpc(connection, parts, body, found).await
@@ -197,11 +206,11 @@ async fn route_request(
         Endpoint::Facade(_) => {
             let (mut parts, mut body) = (parts, body);
             let response =
-                Box::pin(api_v1::handle_request(connection, &mut parts, &mut body)).await;
+                Box::pin(api_v1::handle_request(connection, &mut parts, &mut body, policy)).await;
             discard_body_and_respond(&parts, body, response).await
         }
-        Endpoint::Fas => Box::pin(fas::handle_request(connection, parts, body)).await,
-        Endpoint::Consul => Box::pin(consul::handle_request(connection, parts, body)).await,
+        Endpoint::Fas => Box::pin(fas::handle_request(connection, parts, body, policy)).await,
+        Endpoint::Consul => Box::pin(consul::handle_request(connection, parts, body, policy)).await,
         Endpoint::Join => Box::pin(join_endpoint::handle_join(connection, parts, body)).await,
         Endpoint::WebSocket => Box::pin(websocket::handle_upgrade(connection, parts)).await,
         Endpoint::Master => status_endpoints::master_address_response(service, parts.uri.query()),
@@ -399,7 +408,7 @@ async fn handle_rpc(
             Err(answer) => return answer,
         },
     };
-    run_rpc_message(connection, &parts, message, class, caller, bytes).await
+    run_rpc_message(connection, &parts, message, class, caller, bytes, endpoint.call_policy()).await
 }
 
 /// A node that is cut off may not know a new password, so its caller should try another node.
@@ -465,6 +474,7 @@ async fn run_rpc_message(
     class: RpcMethodPlacement,
     caller: Option<Arc<AuthenticatedCaller>>,
     bytes: usize,
+    policy: CallPolicy,
 ) -> HttpResponse {
     let shared = &connection.shared;
     let service = &shared.service;
@@ -472,7 +482,7 @@ async fn run_rpc_message(
     let node_id = service.node_id();
     let facts =
         request_facts(message.protocol_name(), parts, peer, node_id, caller.as_deref(), bytes);
-    let context = Arc::new(DispatchContext::new(connection, caller, Arc::new(facts)));
+    let context = Arc::new(DispatchContext::new(connection, caller, Arc::new(facts), policy));
     let is_watch = message.single_call().is_some_and(|(method, _)| method == "values");
     let (mut answer, common_error) = message.run(Arc::clone(&context)).await;
     if let Some(error) = context.sign_on_error.get() {

@@ -9,8 +9,8 @@ use crate::call_memory_limit::RpcMemoryQuotaGuard;
 use crate::http_connection::AcceptedHttpConnection;
 use crate::http_response::HttpResponseBody;
 use crate::service_trait::{
-    AuthenticatedCaller, LoginError, LoginSourceAddress, RpcCallContext, RpcMethodPlacement,
-    RpcResult,
+    AuthenticatedCaller, CallPolicy, LoginError, LoginSourceAddress, RpcCallContext,
+    RpcMethodPlacement, RpcResult,
 };
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -44,6 +44,7 @@ pub struct DispatchContext {
     pub caller: Option<Arc<AuthenticatedCaller>>,
     pub facts: Arc<RequestFacts>,
     pub source: LoginSourceAddress,
+    pub policy: CallPolicy,
     /// Cancelled when waiting calls must return. See [`RpcCallContext::stop`].
     pub stop: CancellationToken,
     /// The guards that count this request's large responses against the user's memory limit.
@@ -117,12 +118,22 @@ impl DispatchContext {
         connection: &AcceptedHttpConnection,
         caller: Option<Arc<AuthenticatedCaller>>,
         facts: Arc<RequestFacts>,
+        policy: CallPolicy,
     ) -> DispatchContext {
         let shared = Arc::clone(&connection.shared);
         let source = connection.peer.login_throttling_source();
         let stop = shared.drain.stop_token().clone();
         let (response_charges, sign_on_error) = Default::default();
-        DispatchContext { shared, caller, facts, source, stop, response_charges, sign_on_error }
+        DispatchContext {
+            shared,
+            caller,
+            facts,
+            source,
+            policy,
+            stop,
+            response_charges,
+            sign_on_error,
+        }
     }
 
     /// Calls a built-in RPC method or a method of the service.
@@ -185,6 +196,7 @@ impl DispatchContext {
             caller: self.caller.clone(),
             facts: Arc::clone(&self.facts),
             source: self.source,
+            policy: self.policy,
             stop: self.stop.clone(),
         }
     }

@@ -9,7 +9,9 @@ use crate::request::audit_details::request_facts;
 use crate::request::credentials::ParsedCredentials;
 use crate::request::router::authenticate;
 use crate::rpc::dispatch::DispatchContext;
-use crate::service_trait::{DaemonApiService, RequestCredentials, WebConsoleLoginCredential};
+use crate::service_trait::{
+    CallPolicy, DaemonApiService, RequestCredentials, WebConsoleLoginCredential,
+};
 use http::header::{COOKIE, HeaderValue, SET_COOKIE};
 use http::request::Parts;
 use http::{HeaderMap, Method, StatusCode};
@@ -160,7 +162,7 @@ async fn call_without_login<const N: usize>(
 ) -> Result<Value, HttpResponse> {
     let node = connection.shared.service.node_id();
     let facts = request_facts("json-rpc", parts, &connection.peer, node, None, 0);
-    let context = DispatchContext::new(connection, None, Arc::new(facts));
+    let context = DispatchContext::new(connection, None, Arc::new(facts), CallPolicy::default());
     let params = Params::Positional(params.map(Value::from).into());
     context.dispatch_rpc_call(method, params).await.map_err(|error| {
         match (context.sign_on_error.get(), error.code) {
@@ -190,9 +192,10 @@ async fn end_session(
     let mut facts =
         request_facts("json-rpc", parts, &connection.peer, service.node_id(), Some(&caller), 0);
     facts.path = super::RPC.to_owned();
-    let ended = DispatchContext::new(connection, Some(caller), Arc::new(facts))
-        .dispatch_rpc_call("user_logout", params)
-        .await;
+    let ended =
+        DispatchContext::new(connection, Some(caller), Arc::new(facts), CallPolicy::FORWARD)
+            .dispatch_rpc_call("user_logout", params)
+            .await;
     let answer = ended.map_or_else(
         |error| http_response::unavailable(&error.message),
         |_| http_response::no_content(),

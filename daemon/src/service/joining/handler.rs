@@ -27,7 +27,7 @@ use tiebeam_core::membership::{JoinToken, RaftId};
 use tiebeam_core::replicated_state::Member;
 use tiebeam_jobs::NODE_JOIN;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError};
-use tiebeamd_front::service_trait::{NodeJoinHttpRequest, RpcCallContext};
+use tiebeamd_front::service_trait::{CallPolicy, NodeJoinHttpRequest, RpcCallContext};
 
 /// Longest wait for the end of `node_add`, which has a deadline of its own.
 const JOB_WAIT: Duration = Duration::from_secs(70);
@@ -212,6 +212,7 @@ async fn run_node_add(
         caller: Some(caller.ok_or(JoinRefusal::Token)?),
         facts: Arc::new(call.facts),
         source: call.source,
+        policy: CallPolicy::default(),
         stop: call.stop,
     };
     let started = submit::start_job(engine, Origin::Hidden(&call), &NODE_JOIN, kwargs).await;

@@ -22,7 +22,7 @@ use tiebeam_proto::limits::WAIT_SECONDS;
 use tiebeam_proto::outcome::UNFINISHED;
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{ErrorCode, Kind, ResultObject, RpcError};
-use tiebeamd_front::service_trait::{RpcCallContext, RpcMethodPlacement};
+use tiebeamd_front::service_trait::{Awaits, RpcCallContext, RpcMethodPlacement};
 
 const START_ARGUMENTS: &[&str] = &["name", "kwargs"];
 
@@ -152,8 +152,7 @@ async fn job_exec(
         engine.volatile.insert(&volatile_result_owner_key(&engine, &call), &result, true);
         return result_to_json(result);
     }
-    // Each read of Consul's API is linearizable, so a majority is enough for its writes.
-    let awaits_members = !call.facts.path.starts_with(tiebeamd_front::consul::PREFIX);
+    let awaits_members = call.policy.awaits == Awaits::AllMembers;
     let _awaits = awaits_members.then(|| ApplyWaiterCountGuard::begin(&engine.cluster));
     // Build a warning for each job parameter that has a number where a string is expected. This
     // must happen here, on the raw parameters. Submitting the job converts such numbers to strings,
