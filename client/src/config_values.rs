@@ -5,6 +5,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::marker::PhantomData;
+use tiebeam_proto::FailureCause;
 use tiebeam_proto::phrases::NOTHING_AT;
 
 /// Follows the value at one path. See [`Client::watch`].
@@ -25,7 +26,10 @@ pub(crate) fn type_error<T>(of: &str) -> impl FnOnce(serde_json::Error) -> Error
 }
 
 fn is_absent(error: &Error) -> bool {
-    matches!(error, Error::Job(result) if result.result_desc.starts_with(NOTHING_AT))
+    let Error::Job(result) = error else { return false };
+    // A cluster with a node of 0.2.0 names no cause.
+    let by_words = || result.result_desc.starts_with(NOTHING_AT);
+    result.result_cause.map_or_else(by_words, |it| it == FailureCause::Absent)
 }
 
 impl Client {

@@ -297,8 +297,10 @@ impl Error {
 
     /// Whether the cluster rejected the call because the timestamp in its request id is too old.
     pub(crate) fn is_expired_request_id(&self) -> bool {
-        matches!(self, Error::Rpc(error)
-            if error.code == ErrorCode::Conflict && error.message.contains("expired"))
+        let Error::Rpc(error) = self else { return false };
+        // A master of 0.2.0 names no cause.
+        let by_words = || error.code == ErrorCode::Conflict && error.message.contains("expired");
+        error.cause.map_or_else(by_words, |it| it == crate::FailureCause::RequestIdExpired)
     }
 
     /// Whether the same call may succeed later without being changed. A job start must be retried

@@ -11,7 +11,6 @@ use serde_json::{Value, json};
 use std::marker::PhantomData;
 use std::path::PathBuf;
 use std::time::Duration;
-use tiebeam_proto::phrases::NOTHING_AT;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
@@ -92,7 +91,7 @@ impl<T: DeserializeOwned> ValueStream<T> {
     fn take(&mut self, reading: &Reading, cache: &Cache<'_>) -> Result<Option<T>, Error> {
         if let Some(path) = reading.missing_path() {
             cache.discard();
-            return Err(Error::Rpc(RpcError::invalid("paths", format!("{NOTHING_AT}{path}"))));
+            return Err(Error::Rpc(RpcError::absent("paths", path)));
         }
         let merged = Merged::of(reading, &self.paths).map(|it| it.to_value());
         if merged == self.given {

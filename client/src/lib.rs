@@ -139,5 +139,5 @@ pub use job_description::{JobDescription, Parameter};
 pub use job_search::{JobFilter, JobSummary};
 pub use secret::Secret;
 pub use start_options::StartOptions;
-pub use tiebeam_proto::{ErrorCode, Kind, Outcome, ResultObject, RpcError, Stage};
+pub use tiebeam_proto::{ErrorCode, FailureCause, Kind, Outcome, ResultObject, RpcError, Stage};
 pub use values::{ValueEntry, Values};

@@ -3,6 +3,7 @@
 //! A JSON-RPC error and an XML-RPC fault carry the same code.
 //! An error never contains a parameter's value. It names the field and gives a hint.
 
+use crate::FailureCause;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -120,6 +121,9 @@ pub struct RpcError {
     pub code: ErrorCode,
     /// A human-readable sentence.
     pub message: String,
+    /// Tells errors with the same code apart.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<FailureCause>,
     /// The name of the offending argument, parameter or key.
     pub field: Option<String>,
     /// A suggestion for fixing the error.
@@ -139,6 +143,7 @@ impl RpcError {
         RpcError {
             code,
             message: message.into(),
+            cause: None,
             field: None,
             hint: None,
             retryable: code.retryable(),
@@ -159,6 +164,12 @@ impl RpcError {
     pub fn hint(mut self, hint: impl Into<String>) -> RpcError {
         self.hint = Some(hint.into());
         self
+    }
+
+    /// The error of a read whose path has no value.
+    pub fn absent(field: &str, path: &str) -> RpcError {
+        let error = RpcError::invalid(field, format!("{}{path}", crate::phrases::NOTHING_AT));
+        RpcError { cause: Some(FailureCause::Absent), ..error }
     }
 
     /// An error for an invalid parameter. The message is the parameter's name, followed by the
@@ -235,6 +246,9 @@ impl RpcError {
                 data[key] = json!(text);
             }
         }
+        if let Some(cause) = self.cause {
+            data["cause"] = json!(cause);
+        }
         if !self.paths.is_empty() {
             data["paths"] = json!(self.paths);
         }
@@ -252,6 +266,7 @@ impl RpcError {
         Some(RpcError {
             code: ErrorCode::from_number(error["code"].as_i64()?)?,
             message: error["message"].as_str()?.to_owned(),
+            cause: Deserialize::deserialize(&error["data"]["cause"]).unwrap_or_default(),
             field: text("field"),
             hint: text("hint"),
             retryable: error["data"]["retryable"].as_bool().unwrap_or(false),

@@ -11,6 +11,7 @@ pub mod canonical;
 pub mod chain;
 pub mod checkpoint;
 pub mod error;
+mod failure_cause;
 pub mod jobfile;
 pub mod json;
 pub mod keys;
@@ -42,6 +43,7 @@ pub mod xml;
 pub mod yaml;
 
 pub use error::{ErrorCode, RpcError};
+pub use failure_cause::FailureCause;
 pub use outcome::{Kind, Outcome, Stage};
 pub use params::Params;
 pub use result::ResultObject;

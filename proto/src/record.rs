@@ -7,7 +7,7 @@
 //! the replicated state holds several versions of a record for a while. Fields are declared in
 //! alphabetical order, which is their canonical order ([`crate::canonical::of_sorted`]).
 
-use crate::{Kind, Outcome, time::Time};
+use crate::{FailureCause, Kind, Outcome, time::Time};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -216,6 +216,9 @@ pub struct ResultRecord {
     /// The error text of every outcome but ok.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result_desc: Option<String>,
+    /// From feature level 25 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub result_cause: Option<FailureCause>,
     /// The job's return value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result_output: Option<Arc<Value>>,

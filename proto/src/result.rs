@@ -1,5 +1,6 @@
 //! The result object of a job, with exactly the keys that clients may receive.
 
+use crate::FailureCause;
 use crate::outcome::{Outcome, UNFINISHED};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -13,6 +14,9 @@ pub struct ResultObject {
     pub result_name: String,
     /// `Success`, or the error text.
     pub result_desc: String,
+    /// Why the job has not ended ok, if that is one of the causes that have a name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub result_cause: Option<FailureCause>,
     /// The job's id.
     pub result_jobid: String,
     /// Whatever the job returns, if anything.
@@ -33,12 +37,18 @@ pub struct ResultObject {
 }
 
 impl ResultObject {
+    /// `None` while the job runs.
+    pub fn outcome(&self) -> Option<Outcome> {
+        Outcome::ALL.into_iter().find(|it| it.code() == self.result_code)
+    }
+
     /// The result of a job that is still running.
     pub fn unfinished(job: &str) -> ResultObject {
         ResultObject {
             result_code: UNFINISHED,
             result_name: "UNFINISHED".to_owned(),
             result_desc: "The job has not finished yet".to_owned(),
+            result_cause: None,
             result_jobid: job.to_owned(),
             result_output: None,
             result_revision: None,

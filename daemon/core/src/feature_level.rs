@@ -128,6 +128,8 @@ pub const SERVER_TURNS: u32 = 24;
 pub const TEAMS: u32 = 24;
 /// From this feature level on, every master takes a whole configuration in one call.
 pub const LARGE_CALLS: u32 = 24;
+/// From this feature level on, the result of a job that did not end ok can name its cause.
+pub const CAUSES: u32 = 25;
 
 /// The level of the previous release. Below it a master runs only what an upgrade or a running
 /// service needs, so no other job compares the cluster's level with one up to here.

@@ -21,7 +21,7 @@ use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
 use tiebeam_proto::{
-    Kind, Outcome,
+    FailureCause, Kind, Outcome,
     record::{AuditRecord, CommandRecord, Mode, RequestFacts, Stages},
     time::Time,
 };
@@ -285,6 +285,9 @@ pub struct JobFunctionResult {
     /// The error message, for every outcome except ok.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    /// From feature level 25 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<FailureCause>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<Arc<Value>>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -325,6 +328,7 @@ impl JobFunctionResult {
             writes: Vec::new(),
             outcome,
             error: Some(error.into()),
+            cause: None,
             output: None,
             warnings: Vec::new(),
             dry_run: None,

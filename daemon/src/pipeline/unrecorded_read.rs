@@ -51,6 +51,7 @@ pub async fn run_unrecorded_read(
     let id = engine.volatile.next_id();
     let mut result =
         tiebeam_proto::ResultObject::finished(&id, plan.outcome, plan.error.as_deref());
+    result.result_cause = plan.cause;
     result.result_output = plan.output.map(Arc::unwrap_or_clone);
     result.result_plan = plan.dry_run;
     result.result_warnings = plan.warnings;

@@ -63,6 +63,7 @@ pub async fn answer_locally(
         job_function_runner::run_job_function(engine, job, &user, &given, state, facts, false)
             .await;
     let mut result = ResultObject::finished("", plan.outcome, plan.error.as_deref());
+    result.result_cause = plan.cause;
     result.result_output = plan.output.map(Arc::unwrap_or_clone);
     result.result_warnings = plan.warnings;
     result.result_warnings.push(warning);

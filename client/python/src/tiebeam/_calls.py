@@ -49,7 +49,8 @@ _NO_DEFAULT = object()
 _UPDATE_ATTEMPTS_MAX = 100
 _UPDATE_PAUSE_STEP_S = 0.02
 _MISSING_PATH = "there is nothing at "
-"""The start of the error with which `config_get` fails for a path that does not exist."""
+"""The start of the error with which `config_get` fails for a path that does not exist. Only a
+cluster with a node of 0.2.0 needs it, because that names no cause."""
 
 
 class StartOptions(TypedDict, total=False):
@@ -336,7 +337,8 @@ class Calls(HistoryCalls):
         """
         params = _without_none(path=path, revision=revision, reveal=reveal or None)
         result = yield from self.exec("config_get", params, check=False, volatile=volatile)
-        if default is not _NO_DEFAULT and result.description.startswith(_MISSING_PATH):
+        by_words = result.cause is None and result.description.startswith(_MISSING_PATH)
+        if default is not _NO_DEFAULT and (result.cause == "absent" or by_words):
             return default
         return result.check().output
 
@@ -570,7 +572,9 @@ class Calls(HistoryCalls):
             except errors.Conflict as conflict:
                 # The first key's timestamp comes from this machine or the contacted node, whose
                 # clock may be far behind. The job certainly did not run, so a new key is safe.
-                expired = "expired" in conflict.message
+                # A master of 0.2.0 names no cause.
+                by_words = conflict.cause is None and "expired" in conflict.message
+                expired = conflict.cause == "request_id_expired" or by_words
                 if attempt == 2 or not is_generated_key or call.uncertain or not expired:
                     raise
         raise AssertionError("the second attempt returns or raises")

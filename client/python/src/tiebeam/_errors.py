@@ -93,6 +93,7 @@ class RpcError(TiebeamError):
         retryable: Whether the same call may succeed later.
         request_id: The call's idempotency key, if it had one.
         paths: The paths of the values that look like secrets, if the call is refused for those.
+        cause: A stable name that tells errors with one code apart, such as `request_id_expired`.
     """
 
     code: int = 0
@@ -109,6 +110,7 @@ class RpcError(TiebeamError):
         retryable: bool = False,
         request_id: str | None = None,
         paths: Sequence[str] = (),
+        cause: str | None = None,
     ) -> None:
         super().__init__(message)
         self.message = message
@@ -120,6 +122,7 @@ class RpcError(TiebeamError):
         self.hint = hint
         self.retryable = retryable
         self.paths = list(paths)
+        self.cause = cause
         self.request_id = request_id
 
     def __str__(self) -> str:
@@ -285,6 +288,7 @@ def rpc_error_from(error: Mapping[str, Any]) -> RpcError:
         retryable=details.get("retryable") is True,
         request_id=text("request_id"),
         paths=paths if isinstance(paths := details.get("paths"), list) else (),
+        cause=text("cause"),
     )
 
 

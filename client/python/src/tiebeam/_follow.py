@@ -94,7 +94,7 @@ class Follower:
         is_new, self._known, self._layers = known != self._known, known, layers
         if missing := [path for path in self._paths if path not in layers]:
             self._discard()
-            raise errors.InvalidParameter(f"there is nothing at {missing[0]}")
+            raise errors.InvalidParameter(f"there is nothing at {missing[0]}", cause="absent")
         if self._file and is_new:
             cache.store(self._file, answer, layers)
         return layers

@@ -96,6 +96,8 @@ class JobResult:
     """Members that had not applied the change when it was committed."""
     plan: Plan | None = field(default=None, repr=False)
     """The changes that a dry run predicts."""
+    cause: str | None = None
+    """A stable name for some failures: `absent`, `index_differs`, `too_large` or `frozen`."""
 
     @classmethod
     def from_wire(cls, value: Any) -> JobResult:
@@ -112,6 +114,7 @@ class JobResult:
                 warnings=tuple(map(str, result.get("result_warnings") or ())),
                 nodes_pending=tuple(map(int, result.get("result_nodes_pending") or ())),
                 plan=result.get("result_plan"),
+                cause=result.get("result_cause"),
             )
         except (KeyError, TypeError, ValueError) as cause:
             raise errors.ProtocolError("not a result object") from cause

@@ -14,7 +14,7 @@ use crate::replicated_state::State;
 use std::sync::Arc;
 use tiebeam_proto::outcome::Move;
 use tiebeam_proto::record::CommandRecord;
-use tiebeam_proto::{ErrorCode, Outcome, RpcError, Stage, limits, time::Time};
+use tiebeam_proto::{ErrorCode, FailureCause, Outcome, RpcError, Stage, limits, time::Time};
 
 impl State {
     pub(super) fn apply_single_entry_job(
@@ -212,6 +212,8 @@ impl State {
         entry.add_log_index_to_job_record(&mut job);
         let result = &mut job.record_mut().result;
         result.result_output = output_of(plan, pending.as_ref());
+        // A cancel or a deadline may have replaced the outcome.
+        result.result_cause = plan.cause.filter(|it| it.outcome() == plan.outcome);
         result.result_warnings = plan.warnings.clone();
         result.result_revision = revision;
         if self.feature_level >= crate::feature_level::CHECKPOINTS {
@@ -278,6 +280,7 @@ pub fn reused_request_id_error(key: &str) -> RpcError {
 fn expired_request_id_error(key: &str) -> RpcError {
     RpcError {
         request_id: Some(key.to_owned()),
+        cause: Some(FailureCause::RequestIdExpired),
         ..RpcError::new(ErrorCode::Conflict, "request_id expired")
             .field("request_id")
             .hint("look the first call up with job_history before you make a new request_id")

@@ -219,6 +219,7 @@ impl Transaction {
             writes: if ok { self.writes } else { Vec::new() },
             outcome,
             error,
+            cause: None,
             output: output.map(Arc::new),
             warnings: self.warnings,
             dry_run: None,

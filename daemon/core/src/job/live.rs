@@ -255,6 +255,7 @@ pub fn result_object(record: &JobRecord) -> ResultObject {
     let Some(outcome) = record.outcome else { return ResultObject::unfinished(&record.job) };
     let result = &record.result;
     ResultObject {
+        result_cause: result.result_cause,
         result_output: result.result_output.as_deref().cloned(),
         result_revision: result.result_revision,
         result_warnings: result.result_warnings.clone(),

@@ -6,7 +6,6 @@ use crate::http_response::{self, HttpResponse};
 use crate::rpc::dispatch::DispatchContext;
 use http::{HeaderValue, StatusCode};
 use serde_json::{Value, json};
-use tiebeam_proto::phrases::NOTHING_AT;
 use tiebeam_proto::record::{has_hidden_secret, is_hidden_secret};
 use tiebeam_proto::{Params, RpcError};
 
@@ -48,7 +47,7 @@ pub(super) async fn get(
         }
         Some(value) => http_response::json(StatusCode::OK, value),
         None => {
-            let error = RpcError::invalid("path", format!("{NOTHING_AT}{path}"));
+            let error = RpcError::absent("path", &path);
             super::response_rendering::error_response(StatusCode::NOT_FOUND, &error, query)
         }
     };

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use tiebeam_core::ConfigPath;
 use tiebeam_core::config::tree::TreeNode;
 use tiebeam_core::job::declaration::Declaration;
+use tiebeam_proto::FailureCause;
 use tiebeam_proto::phrases::NOTHING_AT;
 
 /// Maximum number of values in the job's output, which is limited because the history stores it.
@@ -40,7 +41,7 @@ async fn config_blame(run: Run) -> Result<Value, JobError> {
     let path = Args::read(run.params()).path;
     let state = run.state();
     let Some(node) = state.config.get(&path) else {
-        return Err(JobError::Failed(format!("{NOTHING_AT}{path}")));
+        return Err(JobError::caused(FailureCause::Absent, format!("{NOTHING_AT}{path}")));
     };
     let mut values = Vec::new();
     collect_leaves(node, &path, &mut values);

@@ -15,7 +15,7 @@ use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{ConfigPath, State, feature_level};
 use tiebeam_proto::error::shown;
 use tiebeam_proto::limits::CHANGE_PATHS_MAX;
-use tiebeam_proto::{ErrorCode, RpcError};
+use tiebeam_proto::{ErrorCode, FailureCause, RpcError};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -114,7 +114,7 @@ async fn config_change(run: Run) -> Result<Value, JobError> {
     };
     let conflicts = Vec::from_iter(args.conditions().into_iter().filter_map(describe));
     if !conflicts.is_empty() {
-        return Err(JobError::Conflict(conflicts.join("; ")));
+        return Err(JobError::caused(FailureCause::IndexDiffers, conflicts.join("; ")));
     }
     args.deleted().iter().try_for_each(|path| config_delete::delete(&run, path))?;
     let revealable = revealable_paths(&run);

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use tiebeam_core::config::tree::TreeNode;
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::{ConfigPath, ConfigTree};
-use tiebeam_proto::RpcError;
 use tiebeam_proto::phrases::NOTHING_AT;
+use tiebeam_proto::{FailureCause, RpcError};
 
 params! { struct Args {
     /// the path to show, such as app/web (default: everything)
@@ -96,5 +96,6 @@ pub(crate) fn path_at_revision(
 
 fn missing_path_error(path: &ConfigPath, revision: Option<u64>) -> JobError {
     let at = revision.map(|number| format!(" at revision {number}")).unwrap_or_default();
-    JobError::Failed(format!("{NOTHING_AT}{path}{at}; config_log shows its changes"))
+    let text = format!("{NOTHING_AT}{path}{at}; config_log shows its changes");
+    JobError::caused(FailureCause::Absent, text)
 }

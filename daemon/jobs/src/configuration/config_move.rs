@@ -19,8 +19,8 @@ use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::kept_secrets::sealed_paths;
 use tiebeam_core::{ConfigPath, State, feature_level};
-use tiebeam_proto::RpcError;
 use tiebeam_proto::phrases::NOTHING_AT;
+use tiebeam_proto::{FailureCause, RpcError};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -147,7 +147,7 @@ fn config_move(run: &Run) -> Result<Value, JobError> {
     let MoveArgs { from, to } = &args;
     run.depend_on(&ConfigPath::root().child("schemas"));
     let Some(value) = run.get_config(from) else {
-        return Err(JobError::Failed(format!("{NOTHING_AT}{from}")));
+        return Err(JobError::caused(FailureCause::Absent, format!("{NOTHING_AT}{from}")));
     };
     if run.has_config_path(to) {
         return Err(JobError::Declined(format!("{to} exists already: delete it first")));

@@ -160,6 +160,7 @@ impl Entry<'_> {
         let text = |why: String| format!("{}: {why}", self.label());
         match error.into() {
             JobError::Declined(why) => JobError::Declined(text(why)),
+            JobError::Caused { cause, text: why, .. } => JobError::caused(cause, text(why)),
             other => JobError::Failed(text(other.to_string())),
         }
     }

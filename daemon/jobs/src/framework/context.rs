@@ -14,6 +14,7 @@ use std::sync::Arc;
 use tiebeam_core::access::user_name_reuse::Visibility;
 use tiebeam_core::config::schema_index::{PathSchema, overlapping_schemas};
 use tiebeam_core::config::transaction::Transaction;
+use tiebeam_core::feature_level::CAUSES;
 use tiebeam_core::job::declaration::{Caller, Params};
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::membership::MemberChange;
@@ -469,8 +470,10 @@ impl Run {
         match validated {
             Err(error) => {
                 let output = error.partial_output().cloned().map(Arc::new);
+                let has_causes = draft.base_state().feature_level >= CAUSES;
                 JobFunctionResult {
                     output,
+                    cause: error.cause().filter(|_| has_causes),
                     ..draft.into_failed_plan(error.outcome(), error.to_string())
                 }
             }

@@ -4,7 +4,7 @@ use serde_json::Value;
 use tiebeam_core::config::tree::TreeError;
 use tiebeam_core::config::validation::Violation;
 use tiebeam_core::job::live::GiveUpReason;
-use tiebeam_proto::{ErrorCode, Outcome, RpcError};
+use tiebeam_proto::{ErrorCode, FailureCause, Outcome, RpcError};
 
 /// The error of a job function. The message is shown to the caller. It names the problem and the
 /// remedy, and never contains a secret.
@@ -37,6 +37,9 @@ pub enum JobError {
     /// Access rights or cluster rules refuse the change.
     #[error("{0}")]
     Declined(String),
+    /// A failure on which programs act. The cause decides the outcome.
+    #[error("{text}")]
+    Caused { cause: FailureCause, text: String, output: Option<Value> },
     /// The job did not succeed, but has an output, such as the result of each node or device.
     #[error("{text}")]
     Partly {
@@ -59,16 +62,26 @@ impl JobError {
             JobError::Timeout(_) => Outcome::Timeout,
             JobError::Indeterminate(_) | JobError::Silent(_) => Outcome::Indeterminate,
             JobError::Declined(_) => Outcome::Declined,
+            JobError::Caused { cause, .. } => cause.outcome(),
             JobError::Partly { outcome, .. } => *outcome,
         }
     }
 
-    /// The partial output of a job that did not succeed. Only `Partly` has an output.
+    /// The partial output of a job that did not succeed.
     pub fn partial_output(&self) -> Option<&Value> {
         match self {
             JobError::Partly { output, .. } => Some(output),
+            JobError::Caused { output, .. } => output.as_ref(),
             _ => None,
         }
+    }
+
+    pub fn cause(&self) -> Option<FailureCause> {
+        if let JobError::Caused { cause, .. } = self { Some(*cause) } else { None }
+    }
+
+    pub(crate) fn caused(cause: FailureCause, text: String) -> JobError {
+        JobError::Caused { cause, text, output: None }
     }
 
     /// The error with which a cancelled or timed-out job ends.
@@ -103,7 +116,11 @@ impl From<GiveUpReason> for JobError {
 /// fail in the job function, because the replicated state may have changed since.
 impl From<RpcError> for JobError {
     fn from(error: RpcError) -> JobError {
-        JobError::Failed(error.with_hint())
+        match error.cause.or((error.code == ErrorCode::TooLarge).then_some(FailureCause::TooLarge))
+        {
+            Some(cause) => JobError::caused(cause, error.with_hint()),
+            None => JobError::Failed(error.with_hint()),
+        }
     }
 }
 
@@ -117,7 +134,7 @@ impl From<TreeError> for JobError {
             }
             _ => return JobError::Failed(error.to_string()),
         };
-        JobError::Failed(format!("{error}; {hint}"))
+        JobError::caused(FailureCause::TooLarge, format!("{error}; {hint}"))
     }
 }
 

@@ -22,7 +22,7 @@ use tiebeam_core::job::declaration::Params;
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{ConfigPath, ConfigTree, State, config};
 use tiebeam_proto::limits::{CONFIG_LIMITS, VALUE_PATH_BYTES_MAX};
-use tiebeam_proto::{ErrorCode, RpcError};
+use tiebeam_proto::{ErrorCode, FailureCause, RpcError};
 
 /// An encrypted value has at least its hash, its nonce and its tag.
 const SEALED_BYTES_MIN: usize = 128;
@@ -138,7 +138,7 @@ pub(crate) fn check_expected_revision(run: &Run, path: &ConfigPath) -> Result<()
         return Ok(());
     }
     let text = format!("the last change at {path} was in revision {found}, not {expected}");
-    Err(JobError::Conflict(text))
+    Err(JobError::caused(FailureCause::IndexDiffers, text))
 }
 
 /// Refuses a caller's value that contains the key reserved for encrypted secrets.

@@ -15,7 +15,7 @@ use tiebeam_proto::keys::FREEZE_OUTPUT;
 use tiebeam_proto::path::{covers, overlap, unescape};
 use tiebeam_proto::record::Change;
 use tiebeam_proto::time::Time;
-use tiebeam_proto::{Kind, Outcome};
+use tiebeam_proto::{FailureCause, Kind};
 
 pub const JOB_PREFIX: &str = "cluster_freeze_";
 
@@ -134,9 +134,9 @@ fn decide(
         } else if dry_run {
             format!("{}; until then, this job is declined", hit.message())
         } else {
-            let output = json!({FREEZE_OUTPUT: name, "until": freeze.until});
-            return Err(JobError::Partly {
-                outcome: Outcome::Declined,
+            let output = Some(json!({FREEZE_OUTPUT: name, "until": freeze.until}));
+            return Err(JobError::Caused {
+                cause: FailureCause::Frozen,
                 text: hit.message(),
                 output,
             });

@@ -13,7 +13,7 @@ use tiebeam_core::{ConfigPath, ConfigTree, State};
 use tiebeam_proto::json::integers_fit_i64;
 use tiebeam_proto::keys::{INDEX_OUTPUT, KeyMatch, TOO_LARGE_OUTPUT};
 use tiebeam_proto::limits::APP_VALUE_BYTES_MAX;
-use tiebeam_proto::{Outcome, RpcError};
+use tiebeam_proto::{FailureCause, RpcError};
 
 params! { struct Args<'a> {
     path: ConfigPath = mandatory(Path);
@@ -74,10 +74,10 @@ fn check_index(run: &Run, revision: Option<u64>) -> Result<(), JobError> {
     let Args { path, expect_revision, .. } = Args::read(run.params());
     let found = revision.map_or(0, |it| index_of(&run.state(), it));
     match expect_revision.filter(|it| u64::try_from(*it) != Ok(found)) {
-        Some(expected) => Err(JobError::Partly {
-            outcome: Outcome::Conflict,
+        Some(expected) => Err(JobError::Caused {
+            cause: FailureCause::IndexDiffers,
             text: format!("the index of {path} is {found}, not {expected}"),
-            output: json!({INDEX_OUTPUT: found}),
+            output: Some(json!({INDEX_OUTPUT: found})),
         }),
         None => Ok(()),
     }
@@ -200,9 +200,9 @@ pub(crate) fn check_size(run: &Run, written: Result<(), JobError>) -> Result<(),
         Err(error) if !is_too_large() => return Err(error),
         written => written.and_then(|()| run.check_size()),
     };
-    error.map_err(|error| JobError::Partly {
-        outcome: Outcome::Failed,
+    error.map_err(|error| JobError::Caused {
+        cause: FailureCause::TooLarge,
         text: error.to_string(),
-        output: json!({TOO_LARGE_OUTPUT: true}),
+        output: Some(json!({TOO_LARGE_OUTPUT: true})),
     })
 }

@@ -71,7 +71,7 @@ fn result_schema() -> Value {
         "required": ["result_code", "result_name", "result_desc", "result_jobid"],
         "properties": {
             "result_code": {"type": "integer", "description": "0 if the job has ended ok"},
-            "result_name": text, "result_desc": text, "result_jobid": text,
+            "result_name": text, "result_desc": text, "result_jobid": text, "result_cause": text,
             "result_output": {}, "result_plan": {}, "result_revision": number,
             "result_warnings": {"type": "array", "items": text},
             "result_nodes_pending": {"type": "array", "items": number},
