@@ -21,6 +21,7 @@ use super::request::credentials::{
 use super::request::origin_check;
 use super::request::router::authenticate;
 use super::rpc::dispatch::DispatchContext;
+use super::rpc::job_calls::JobCall;
 use super::service_trait::CallPolicy;
 use super::web_console;
 use http::header::{ALLOW, HeaderValue, RETRY_AFTER};
@@ -31,7 +32,7 @@ use routes::{ApiRouteAction, ApiV1Route, ParsedApiQueryString};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_proto::outcome::UNFINISHED;
-use tiebeam_proto::{ErrorCode, Params, RpcError};
+use tiebeam_proto::{ErrorCode, Outcome, Params, RpcError};
 
 /// The protocol that the record of a call by these routes names.
 const PROTOCOL: &str = "api";
@@ -208,23 +209,21 @@ pub(crate) async fn run_unrecorded_read_job(
     job: &str,
     params: Value,
 ) -> Result<Value, ApiHttpError> {
-    let arguments = vec![job.into(), json!({"params": params, "volatile": true})];
-    let mut result = context.dispatch_rpc_call("job_exec", Params::Positional(arguments)).await?;
-    if result["result_code"] != 0 {
-        let why = result["result_desc"].as_str().unwrap_or_default();
-        return Err(ApiHttpError(StatusCode::BAD_GATEWAY, RpcError::new(ErrorCode::Internal, why)));
+    let result = context.run_job(JobCall { volatile: true, ..JobCall::new(job, params) }).await?;
+    if result.outcome() != Some(Outcome::Ok) {
+        let error = RpcError::new(ErrorCode::Internal, result.result_desc);
+        return Err(ApiHttpError(StatusCode::BAD_GATEWAY, error));
     }
-    Ok(result["result_output"].take())
+    Ok(result.result_output.unwrap_or_default())
 }
 
 async fn fetch_job_status(context: &DispatchContext, id: &str) -> Result<Value, RpcError> {
-    let record = context.dispatch_rpc_call("job_info", Params::Positional(vec![id.into()])).await?;
-    let result = &record["result"];
-    let is_running = record["outcome"].is_null() || result["result_code"] == UNFINISHED;
+    let info = context.job_info(id).await?;
+    let is_running = info["outcome"].is_null() || info.result.result_code == UNFINISHED;
     Ok(json!({
         "status": if is_running { "RUNNING" } else { "COMPLETE" },
-        "outcome": record["outcome"],
-        "result": result["result_output"],
-        "error": result["result_desc"],
+        "outcome": info["outcome"],
+        "result": info.result.result_output,
+        "error": info.result.result_desc,
     }))
 }

@@ -4,11 +4,12 @@ use super::request::{KeyName, Query};
 use super::{Refusal, Result, invalid};
 use crate::api_v1::{ApiHttpError, run_unrecorded_read_job};
 use crate::rpc::dispatch::DispatchContext;
+use crate::rpc::job_calls::JobCall;
 use crate::service_trait::MasterLocation;
 use http::StatusCode;
 use serde_json::{Value, json};
-use tiebeam_proto::keys::{FREEZE_OUTPUT, INDEX_OUTPUT, KeyMatch, TOO_LARGE_OUTPUT};
-use tiebeam_proto::{Outcome, Params, RpcError};
+use tiebeam_proto::keys::KeyMatch;
+use tiebeam_proto::{FailureCause, Outcome, ResultObject, RpcError};
 
 pub(super) async fn put(
     context: &DispatchContext,
@@ -78,30 +79,52 @@ fn with_own_hint(error: RpcError) -> RpcError {
 }
 
 async fn run(context: &DispatchContext, job: &str, params: Value, query: &Query) -> Result<bool> {
-    let mut options = json!({"params": params});
+    let mut call = JobCall { reason: query.text("reason"), ..JobCall::new(job, params) };
     if let Some(index) = condition(query)? {
-        options["params"]["expect_revision"] = index.into();
-    }
-    if let Some(reason) = query.text("reason") {
-        options["reason"] = reason.into();
+        call.params["expect_revision"] = index.into();
     }
     // With an id, a follower can repeat the call at a new master.
     if context.shared.service.master_location() != MasterLocation::Here {
-        options["request_id"] = uuid::Uuid::now_v7().to_string().into();
+        call.request_id = Some(uuid::Uuid::now_v7().to_string());
     }
-    let call = Params::Positional(vec![job.into(), options]);
-    let result = context.dispatch_rpc_call("job_exec", call).await.map_err(with_own_hint)?;
-    let outcome = Outcome::ALL.into_iter().find(|it| result["result_code"] == it.code());
-    let has = |name: &str| !result["result_output"][name].is_null();
-    let status = match outcome {
-        Some(Outcome::Ok) => return Ok(true),
-        Some(Outcome::Conflict) if has(INDEX_OUTPUT) => return Ok(false),
-        Some(Outcome::Declined) if has(FREEZE_OUTPUT) => StatusCode::FORBIDDEN,
-        Some(Outcome::Failed) if has(TOO_LARGE_OUTPUT) => StatusCode::PAYLOAD_TOO_LARGE,
-        Some(Outcome::Declined | Outcome::Failed) => StatusCode::BAD_REQUEST,
+    answer(&context.run_job(call).await.map_err(with_own_hint)?)
+}
+
+fn answer(result: &ResultObject) -> Result<bool> {
+    let status = match (result.outcome(), result.result_cause) {
+        (Some(Outcome::Ok), _) => return Ok(true),
+        (_, Some(FailureCause::IndexDiffers)) => return Ok(false),
+        (_, Some(FailureCause::Frozen)) => StatusCode::FORBIDDEN,
+        (_, Some(FailureCause::TooLarge)) => StatusCode::PAYLOAD_TOO_LARGE,
+        (Some(Outcome::Declined | Outcome::Failed), _) => StatusCode::BAD_REQUEST,
         _ => StatusCode::INTERNAL_SERVER_ERROR,
     };
-    let why = result["result_desc"].as_str().unwrap_or("the job has not ended yet");
-    let id = result["result_jobid"].as_str().unwrap_or_default();
-    Err(Refusal(status, format!("{why} (job {id})")))
+    Err(Refusal(status, format!("{} (job {})", result.result_desc, result.result_jobid)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn status(outcome: Outcome, cause: Option<FailureCause>, words: &str) -> String {
+        let ended = ResultObject::finished("11.1", outcome, Some(words));
+        match answer(&ResultObject { result_cause: cause, ..ended }) {
+            Ok(is_done) => is_done.to_string(),
+            Err(Refusal(status, _)) => status.as_str().to_owned(),
+        }
+    }
+
+    #[test]
+    fn the_cause_decides_on_the_status_whatever_the_words() {
+        for (cause, with, without) in [
+            (FailureCause::IndexDiffers, "false", "500"),
+            (FailureCause::Frozen, "403", "400"),
+            (FailureCause::TooLarge, "413", "400"),
+        ] {
+            for words in ["", "other words", "the index of a frozen key is too large"] {
+                assert_eq!(status(cause.outcome(), Some(cause), words), with, "{cause:?}");
+                assert_eq!(status(cause.outcome(), None, words), without, "{cause:?}");
+            }
+        }
+    }
 }

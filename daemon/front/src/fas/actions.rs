@@ -1,9 +1,10 @@
 //! `/actions`: each one is a job `firmware_update`.
 
 use super::calls::Calls;
-use super::format::{self, NIL, items, text, without_nulls};
+use super::format::{self, NIL, text, without_nulls};
 use super::operations::{self, Operation};
 use super::{Result, images, not_found, request};
+use crate::rpc::job_calls::JobInfo;
 use http::StatusCode;
 use serde_json::{Value, json};
 use tiebeam_proto::RpcError;
@@ -13,8 +14,7 @@ const LISTED_MAX: usize = 100;
 /// The largest `limit_s` of the job.
 const TIME_LIMIT_MAX_S: u64 = 14_400;
 
-/// The answer of `job_info`.
-pub struct Action(pub Value);
+pub struct Action(pub JobInfo);
 
 pub async fn create(calls: &Calls, query: &str, body: &[u8]) -> Result<Value> {
     let query = request::parse_query(query, &["batch"])?;
@@ -84,7 +84,7 @@ pub async fn list(calls: &Calls) -> Result<Value> {
 }
 
 pub async fn abort(calls: &Calls, id: &str) -> Result<StatusCode> {
-    let job = find(calls, id).await?.0["job"].take();
+    let job = find(calls, id).await?.0["job"].clone();
     let is_over = calls.call("job_cancel", vec![job]).await? == "too_late";
     Ok(if is_over { StatusCode::OK } else { StatusCode::ACCEPTED })
 }
@@ -126,18 +126,18 @@ impl Action {
     }
 
     fn with(&self, key: &str, operations: Value) -> Value {
-        let result = &self.0["result"];
-        let error = result["result_desc"].as_str().filter(|_| self.0["outcome"] != "ok");
-        let warnings = items(&result["result_warnings"]).map(text);
+        let result = &self.0.result;
+        let error = result.result_desc.iter().filter(|_| self.0["outcome"] != "ok");
         // Scripts stop at any entry in `errors`, so a warning goes there only to explain no rows.
-        let warnings = warnings.filter(|_| result["result_output"]["rows"] == json!([]));
+        let warnings =
+            result.result_warnings.iter().filter(|_| *self.0.output("rows") == json!([]));
         let mut action = self.brief();
         action["snapshotID"] = json!(format::name_id(self.0["parameters"]["snapshot"].as_str()));
         action["command"] = self.request()["command"].take();
         action["blockedBy"] = json!([]);
-        action["errors"] = error.into_iter().chain(warnings).collect();
-        if !result["result_warnings"][0].is_null() {
-            action["warnings"] = result["result_warnings"].clone();
+        action["errors"] = error.chain(warnings).cloned().collect();
+        if !result.result_warnings.is_empty() {
+            action["warnings"] = json!(result.result_warnings);
         }
         action[key] = operations;
         action

@@ -1,6 +1,7 @@
 //! An operation is one target of one device, in the rows of a `firmware_update`.
 
 use super::format::{self, NIL, items, text, without_nulls};
+use crate::rpc::job_calls::JobInfo;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_inventory::xname;
@@ -36,19 +37,19 @@ const EMPTY_KEYS: [&str; 9] = [
 ];
 
 pub struct Operation<'a> {
-    record: &'a Value,
+    record: &'a JobInfo,
     row: &'a Value,
     device: String,
 }
 
 /// Whether the job of this record updates machines, and does not only plan.
-pub fn writes(record: &Value) -> bool {
+pub fn writes(record: &JobInfo) -> bool {
     let params = &record["parameters"];
     record["mode"] != "dry_run" && (params["unseen"] == true || params["plan"].is_string())
 }
 
-pub fn all(record: &Value) -> impl Iterator<Item = Operation<'_>> {
-    let rows = record.get("rows").unwrap_or(&record["result"]["result_output"]["rows"]);
+pub fn all(record: &JobInfo) -> impl Iterator<Item = Operation<'_>> {
+    let rows = if record["rows"].is_null() { record.output("rows") } else { &record["rows"] };
     items(rows).flat_map(move |row| {
         format::names(&row["devices"]).into_iter().map(move |device| Operation {
             record,
@@ -58,14 +59,14 @@ pub fn all(record: &Value) -> impl Iterator<Item = Operation<'_>> {
     })
 }
 
-pub fn counts(record: &Value) -> Value {
+pub fn counts(record: &JobInfo) -> Value {
     let mut counts = BTreeMap::from(STATES.map(|state| (state, 0_usize)));
     all(record).for_each(|operation| *counts.entry(operation.state()).or_default() += 1);
     counts.insert("total", counts.values().sum());
     json!(counts)
 }
 
-pub fn by_state<'a>(record: &'a Value, show: impl Fn(&Operation<'a>) -> Value) -> Value {
+pub fn by_state<'a>(record: &'a JobInfo, show: impl Fn(&Operation<'a>) -> Value) -> Value {
     let mut lists = BTreeMap::from(STATES.map(|state| (state, Vec::new())));
     all(record)
         .for_each(|operation| lists.entry(operation.state()).or_default().push(show(&operation)));
@@ -79,7 +80,7 @@ impl Operation<'_> {
 
     /// The reason why an updated machine is not back in service.
     fn held(&self) -> Option<&str> {
-        let held = &self.record["result"]["result_output"]["held"];
+        let held = self.record.output("held");
         held[&self.device].as_str().filter(|_| self.row["result"] == "updated")
     }
 

@@ -4,12 +4,13 @@ use super::actions::{self, Action};
 use super::calls::Calls;
 use super::format::{self, items, text, without_nulls};
 use super::{Result, not_found, problem, request};
+use crate::rpc::job_calls::{JobCall, JobInfo};
 use http::StatusCode;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
-use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
+use tiebeam_proto::{Outcome, RpcError};
 
 const CREATE: &str = "firmware_snapshot_create";
 /// A request waits so long for its job, so that an early failure is the answer.
@@ -38,17 +39,17 @@ async fn check_ready(calls: &Calls, name: &str) -> Result<()> {
     Ok(())
 }
 
-async fn run_job(calls: &Calls, job: &str, kwargs: Value) -> Result<()> {
-    let result = calls.call("job_exec", vec![json!(job), kwargs]).await?;
-    let status = match text(&result["result_name"]) {
-        "OK" | "UNFINISHED" => return Ok(()),
-        "CONFLICT" => StatusCode::CONFLICT,
+async fn run_job(calls: &Calls, call: JobCall<'_>) -> Result<()> {
+    let is_creation = call.job == CREATE;
+    let result = calls.run_job(call).await?;
+    let status = match result.outcome() {
+        None | Some(Outcome::Ok) => return Ok(()),
+        Some(Outcome::Conflict) => StatusCode::CONFLICT,
         // The job has read no BMC. Clients would repeat a 502 in vain.
-        _ if job == CREATE => StatusCode::BAD_REQUEST,
+        _ if is_creation => StatusCode::BAD_REQUEST,
         _ => StatusCode::BAD_GATEWAY,
     };
-    let reasons = items(&result["result_warnings"]).chain([&result["result_desc"]]);
-    Err(problem(status, Vec::from_iter(reasons.map(text)).join("; ")))
+    Err(problem(status, [result.result_warnings, vec![result.result_desc]].concat().join("; ")))
 }
 
 pub async fn create(calls: &Calls, query: &str, body: &[u8]) -> Result<Value> {
@@ -65,13 +66,14 @@ pub async fn create(calls: &Calls, query: &str, body: &[u8]) -> Result<Value> {
     if all(calls).await?.contains_key(text(&request["name"])) {
         return Err(problem(StatusCode::CONFLICT, "`name`: a snapshot has it; take another one"));
     }
-    run_job(calls, CREATE, json!({"params": without_nulls(params), "wait_s": WAIT_S})).await?;
+    let call = JobCall::new(CREATE, without_nulls(params));
+    run_job(calls, JobCall { wait_s: Some(WAIT_S), ..call }).await?;
     Ok(json!({"name": request["name"]}))
 }
 
 pub async fn delete(calls: &Calls, name: &str) -> Result<()> {
     check_ready(calls, name).await?;
-    run_job(calls, "firmware_snapshot_delete", json!({"params": {"name": name}})).await
+    run_job(calls, JobCall::new("firmware_snapshot_delete", json!({"name": name}))).await
 }
 
 pub async fn restore(calls: &Calls, name: &str, query: &str, body: &[u8]) -> Result<Value> {
@@ -114,16 +116,16 @@ pub async fn read(calls: &Calls, name: &str) -> Result<Value> {
     let snapshot = find(calls, name).await?;
     let record = match snapshot["job"].as_str() {
         Some(job) => calls.record(job).await?.unwrap_or_default(),
-        None => Value::Null,
+        None => JobInfo::default(),
     };
     let mut answer = summarize(name, &snapshot, &actions::recent(calls).await?);
     let read = targets_by_device(&snapshot).into_iter();
     let read = read.map(|(xname, targets)| json!({"xname": xname, "targets": targets}));
     let error = "its BMC could not be read; firmware_status says why";
-    let unread = format::names(&record["result"]["result_output"]["unread"]);
+    let unread = format::names(record.output("unread"));
     let unread = unread.iter().map(|xname| json!({"xname": xname, "targets": [], "error": error}));
     answer["devices"] = read.chain(unread).collect();
-    answer["errors"] = items(&record["result"]["result_warnings"]).cloned().collect();
+    answer["errors"] = json!(record.result.result_warnings);
     let request = request::complete(request::SNAPSHOT, &record["parameters"]["fas_request"]);
     answer["parameters"] = request.unwrap_or_default();
     answer["parameters"]["name"] = json!(name);
