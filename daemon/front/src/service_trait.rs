@@ -221,6 +221,8 @@ pub enum RpcMethodPlacement {
     Unknown,
     /// The method runs on any node.
     Here,
+    /// The method runs on any node and waits there, for thousands of callers at once.
+    Watch,
     /// The method runs only on the master.
     Master,
 }

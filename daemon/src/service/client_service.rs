@@ -153,7 +153,8 @@ impl DaemonApiService for ClientRpcService {
             Params::Positional(list) => list.first(),
             Params::Named(map) => map.get("query"),
         };
-        method == "values" && query.is_some_and(|query| query["stale"] != true)
+        self.method_placement(method) == RpcMethodPlacement::Watch
+            && query.is_some_and(|query| query["stale"] != true)
     }
 
     fn call(

@@ -483,7 +483,7 @@ async fn run_rpc_message(
     let facts =
         request_facts(message.protocol_name(), parts, peer, node_id, caller.as_deref(), bytes);
     let context = Arc::new(DispatchContext::new(connection, caller, Arc::new(facts), policy));
-    let is_watch = message.single_call().is_some_and(|(method, _)| method == "values");
+    let is_watch = class == RpcMethodPlacement::Watch && message.single_call().is_some();
     let (mut answer, common_error) = message.run(Arc::clone(&context)).await;
     if let Some(error) = context.sign_on_error.get() {
         return http_response::login_failure(error);

@@ -10,8 +10,8 @@
 //! Its server runs batches sequentially and does not run notifications (see `jsonrpc`).
 
 use super::dispatch::{BUILTIN_METHODS, DispatchContext, unknown_method_error};
-use crate::service_trait::RpcResult;
 use crate::service_trait::{AuthenticatedCaller, SubscriberEventStream, WebSocketLoginValidity};
+use crate::service_trait::{RpcMethodPlacement, RpcResult};
 use futures_util::StreamExt;
 use jsonrpsee::Extensions;
 use jsonrpsee::core::id_providers::RandomIntegerIdProvider;
@@ -112,7 +112,7 @@ impl MethodTable {
         };
         // One change wakes thousands of these calls. They share the JSON of its value, which
         // jsonrpsee would parse again for each.
-        if method == "values" {
+        if context.shared.service.method_placement(method) == RpcMethodPlacement::Watch {
             return match Box::pin(context.call_single(method, params)).await {
                 Ok(result) => {
                     let result = match result {

@@ -239,7 +239,8 @@ async fn long_poll_events(
     let seconds = a.seconds_or_default(1, 30, POLL_S)?;
     let until = tokio::time::Instant::now() + Duration::from_secs_f64(seconds);
     if a.value_at(0).get("known").is_some() {
-        return super::value_watch::wait(&engine, &call, a.value_at(0), until).await;
+        return super::watched_values::wait_for_other_digest(&engine, &call, a.value_at(0), until)
+            .await;
     }
     let term = engine.role.borrow().term;
     let (filter, mut at) = match id {

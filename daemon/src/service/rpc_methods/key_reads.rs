@@ -1,12 +1,14 @@
 //! The read behind Consul's API: the leaves that match, with their indexes, from one State.
 
-use super::value_watch::{Consistency, Reading, Subject, Watch};
-use super::{caller_name, secret_reveal, values};
+use super::value_watch::{Consistency, Interest, Reading, wait_until};
+use super::watch_rights::{check_ending, check_paths};
+use super::{caller_name, secret_reveal};
 use crate::engine::Engine;
 use crate::engine::config_read_permission::authorize;
 use crate::engine::secret_reads::open_secret;
 use serde_json::Value;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use tiebeam_core::config::keys::{self, Subtree, index_of};
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::{RpcError, canonical};
@@ -100,18 +102,14 @@ pub async fn read_keys(
         .map_err(|why| RpcError::invalid("key", format!("this is no key: {why}")))?;
     let read =
         KeyRead { engine: &engine, call: &call, query: &query, path, known: OnceLock::new() };
-    let is_stale = query.allows_stale && engine.settings.load().allows_stale_reads();
-    let watch = Watch {
-        engine: &engine,
-        call: &call,
-        paths: vec![(read.path.clone(), query.index.map(|_| ""))],
-        subject: Subject::Keys(query.rule, &|state| read.is_due(state)),
-        on_allowed: &|| (),
-        consistency: if is_stale { Consistency::Stale } else { Consistency::Linearizable },
-        deny: values::deny,
+    let paths = std::slice::from_ref(&read.path);
+    let interest = Interest { engine: &engine, call: &call, paths, rule: query.rule };
+    let consistency = Consistency::on_any_node(&engine, query.allows_stale);
+    let until = Instant::now() + if query.index.is_some() { query.wait } else { Duration::ZERO };
+    let is_due = |state: Arc<State>| {
+        std::future::ready(check_paths(&interest, &state).map(|()| read.is_due(&state)))
     };
-    let reading = watch.wait(Instant::now() + query.wait, &mut [(0, 0)]).await?;
-    let reading = values::check_ending(&watch, reading)?;
+    let reading = check_ending(&interest, wait_until(&interest, consistency, until, is_due).await)?;
     let keys = read.list(&reading).await?;
     Ok(KeyListing { index: read.index(&reading.state), is_stale: reading.is_stale, keys })
 }

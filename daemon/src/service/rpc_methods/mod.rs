@@ -16,9 +16,12 @@ mod login;
 mod oidc;
 pub mod openrpc_document;
 mod secret_reveal;
+mod server_report;
 mod support_bundle_pages;
 mod value_watch;
 mod values;
+mod watch_rights;
+mod watched_values;
 mod web_console;
 
 use crate::background::isolation;
