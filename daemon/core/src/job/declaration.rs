@@ -4,6 +4,8 @@
 //! computed at submission and stored in the log entry.
 
 use super::path_lock::PathLock;
+use super::value_access::ValueAccess;
+use crate::ConfigTree;
 use crate::config::validation::USER_NAME_PATTERN;
 use crate::device_action_state::PermitsCoveringJob;
 use crate::feature_level::first_release;
@@ -327,6 +329,10 @@ pub struct Declaration {
     /// Finds the caller's permits (rights to perform device actions) that cover a call. Set only
     /// for jobs that a permit can allow.
     pub scope: Option<fn(&State, Caller<'_>, &Params) -> PermitsCoveringJob>,
+    /// The values that a call touches, if the job writes only values.
+    pub values: Option<for<'a> fn(&ConfigTree, &'a Params) -> ValueAccess<'a>>,
+    /// What one permit must allow, for the refusal of such a job if it is no entry of `may`.
+    pub permit_rule: &'static str,
     /// Whether an action job (kind `act`) implements its own dry run. Otherwise a dry run does not
     /// run the job's code, and only lists the nodes, devices and configuration entries that the job
     /// would use.
@@ -409,6 +415,8 @@ impl Declaration {
         precheck: no_precheck,
         state_check: |_, _, _| Ok(()),
         scope: None,
+        values: None,
+        permit_rule: "",
         has_preview: false,
         effect: "",
         targets: |_, _, _| Ok(JobTargets::default()),

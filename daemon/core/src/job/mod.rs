@@ -10,4 +10,5 @@ pub mod path_lock;
 pub mod queue_index;
 pub mod scheduling;
 pub mod submission_options;
+pub mod value_access;
 pub mod wait;

@@ -1,26 +1,53 @@
 //! `config_change`: sets and deletes several paths below `app` in one revision, with conditions.
 
 use super::config_delete;
-use crate::shared::app_config_writes::{
-    may_be_secret, may_record, refuse_sealed_secret_key, setting, write_value_sealing_secrets,
-};
-use crate::shared::change_paths::{self, Args};
-use crate::shared::config_path_permits::{change_permits, revealable_paths};
+use crate::framework::params::{Strings, params};
+use crate::shared::app_config_writes::{refuse_sealed_secret_key, write_value_sealing_secrets};
+use crate::shared::config_path_permits::revealable_paths;
 use crate::shared::secret_answers;
+use crate::shared::value_jobs::{self, WritesValues};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use tiebeam_core::job::declaration::{Declaration, Params};
-use tiebeam_core::job::path_lock::PathLock;
-use tiebeam_core::{ConfigPath, State, feature_level};
+use tiebeam_core::job::value_access::ValueAccess;
+use tiebeam_core::{ConfigPath, ConfigTree, feature_level};
 use tiebeam_proto::error::shown;
 use tiebeam_proto::limits::CHANGE_PATHS_MAX;
 use tiebeam_proto::{ErrorCode, FailureCause, RpcError};
 
+params! { struct Args<'a> {
+    /// the new value of each path
+    set: Option<&'a Params> = optional(Dict);
+    /// the paths to delete
+    delete: Strings<'a> = optional(Lines);
+    /// for each path, the expected revision of the last change at or below it, or 0 if the path
+    /// must not exist
+    expect: Option<&'a Params> = optional(Dict);
+    secrets: Strings<'a> = secret_answers::Args::secrets;
+    plain: Strings<'a> = secret_answers::Args::plain;
+}}
+
+fn parse(text: &str) -> ConfigPath {
+    ConfigPath::parse(text).unwrap_or_default()
+}
+
+impl WritesValues for Args<'_> {
+    fn access<'a>(_: &ConfigTree, params: &'a Params) -> ValueAccess<'a> {
+        let args = Args::read(params);
+        ValueAccess {
+            set: args.set.into_iter().flatten().map(|(at, it)| (parse(at), Some(it))).collect(),
+            delete: args.delete.iter().map(parse).collect(),
+            read: args.expect.into_iter().flatten().map(|(at, _)| parse(at)).collect(),
+            param: Args::set.name,
+            merges: false,
+        }
+    }
+}
+
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
-        name: change_paths::JOB,
-        group: "configuration",
+        name: "config_change",
         summary: "Set and delete several values in one revision",
         description: "Makes all of these changes below `app`, or none. The job ends in `conflict` \
             if a path of `expect` has another revision, and names each such path. Written paths \
@@ -31,39 +58,15 @@ pub(crate) static JOB: Job = Job {
         examples: &[
             r#"{"set": {"app/web/db": "db2", "app/db/on": "db2"}, "expect": {"app/ice": 0}}"#,
         ],
-        locks,
-        extra_secrets: |state, params| {
-            Vec::from_iter(may_be_secret(state, params, || locks(state, params)).then_some("set"))
-        },
-        suspect_params,
         precheck: check_params,
-        state_check: |state, _, params| secret_answers::check_values(state, params),
-        scope: Some(|state, caller, params| {
-            change_permits(change_paths::JOB, state, caller, params)
-        }),
-        has_volatile_preview: true,
+        permit_rule: "one permit must allow config_set for all paths of `set`, config_delete for \
+            `delete`, and config_get for `expect`",
         since_level: feature_level::SEVERAL_PATHS,
         takes_configuration: true,
-        ..Declaration::MODIFY
+        ..value_jobs::declaration::<Args>()
     },
     run: |run| Box::pin(config_change(run)),
 };
-
-fn locks(state: &State, params: &Params) -> Vec<PathLock> {
-    let args = Args::read(params);
-    let written = BTreeSet::from_iter(args.written());
-    let read = args.conditions().into_iter().filter(|(path, _)| !path.is_within(&written));
-    let read = read.map(|(path, _)| PathLock::read(path.as_str()));
-    let writes = written.iter().map(|path| PathLock::write(path.as_str()));
-    writes.chain(read).chain(secret_answers::lock(state, params)).collect()
-}
-
-fn suspect_params(state: &State, params: &Params) -> Vec<&'static str> {
-    let args = Args::read(params);
-    let deleted = args.deleted().into_iter().map(|path| (path, None));
-    let writes = deleted.chain(setting(args.values())).collect();
-    Vec::from_iter((!may_record(&state.config, &writes)).then_some("set"))
-}
 
 fn check_path(field: &str, text: &str) -> Result<ConfigPath, RpcError> {
     let path = ConfigPath::parse(text)
@@ -78,13 +81,16 @@ fn check_path(field: &str, text: &str) -> Result<ConfigPath, RpcError> {
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
     let args = Args::read(params);
-    if BTreeSet::from_iter(args.rights().into_iter().map(|it| it.1)).len() > CHANGE_PATHS_MAX {
+    let set = args.set.into_iter().flatten().map(|(path, _)| path.as_str());
+    let expect = args.expect.into_iter().flatten().map(|(path, _)| path.as_str());
+    let all = set.clone().chain(args.delete.iter()).chain(expect).map(parse);
+    if BTreeSet::from_iter(all).len() > CHANGE_PATHS_MAX {
         let why =
             format!("a change has at most {CHANGE_PATHS_MAX} paths: set a map at their parent");
         return Err(RpcError::invalid("set", why));
     }
     let mut written: Vec<ConfigPath> = Vec::new();
-    let set = args.set.into_iter().flatten().map(|(path, _)| ("set", path.as_str()));
+    let set = set.map(|path| ("set", path));
     for (field, text) in set.chain(args.delete.iter().map(|path| ("delete", path))) {
         let path = check_path(field, text)?;
         if let Some(other) = written.iter().find(|it| it.covers(&path) || path.covers(it)) {
@@ -106,20 +112,22 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
 }
 
 async fn config_change(run: Run) -> Result<Value, JobError> {
-    let args = Args::read(run.params());
-    let describe = |(path, expected): (ConfigPath, &Value)| {
+    let access = Args::access(&run.config(), run.params());
+    let describe = |(path, expected): (&String, &Value)| {
+        let path = parse(path);
         let found = run.last_change_revision(&path).unwrap_or(0);
         (*expected != found)
             .then(|| format!("the last change at {path} was in revision {found}, not {expected}"))
     };
-    let conflicts = Vec::from_iter(args.conditions().into_iter().filter_map(describe));
+    let conditions = Args::read(run.params()).expect.into_iter().flatten();
+    let conflicts = Vec::from_iter(conditions.filter_map(describe));
     if !conflicts.is_empty() {
         return Err(JobError::caused(FailureCause::IndexDiffers, conflicts.join("; ")));
     }
-    args.deleted().iter().try_for_each(|path| config_delete::delete(&run, path))?;
+    access.delete.iter().try_for_each(|path| config_delete::delete(&run, path))?;
     let revealable = revealable_paths(&run);
-    secret_answers::store(&run, || {
-        for (path, value) in args.values() {
+    secret_answers::store(&run, &access, || {
+        for (path, value) in access.given() {
             refuse_sealed_secret_key(value)?;
             write_value_sealing_secrets(&run, &path, value.clone(), &revealable)?;
             if !value.is_object() {

@@ -2,13 +2,13 @@
 
 use crate::framework::params::params;
 use crate::shared::app_config_writes::{check_app_path, check_expected_revision};
-use crate::shared::config_path_permits::permits_covering_all;
-use crate::shared::key_writes::{self, written_paths};
+use crate::shared::key_writes;
+use crate::shared::value_jobs::{self, WritesValues};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::ConfigPath;
-use tiebeam_core::job::declaration::Declaration;
-use tiebeam_core::job::path_lock::PathLock;
+use tiebeam_core::job::declaration::{Declaration, Params};
+use tiebeam_core::job::value_access::ValueAccess;
+use tiebeam_core::{ConfigPath, ConfigTree};
 use tiebeam_proto::keys::KeyMatch;
 
 params! { struct Args<'a> {
@@ -19,10 +19,15 @@ params! { struct Args<'a> {
     r#match: Option<&'a str> = key_writes::Args::r#match;
 }}
 
+impl WritesValues for Args<'_> {
+    fn access<'a>(config: &ConfigTree, params: &'a Params) -> ValueAccess<'a> {
+        ValueAccess { delete: key_writes::matched_paths(config, params), ..ValueAccess::default() }
+    }
+}
+
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "config_delete",
-        group: "configuration",
         summary: "Delete a path from the `app` section of the configuration",
         description: "Deletes the value at `path` and everything below it. `app` itself remains \
             as an empty map. If the path does not exist, the job changes nothing and gives a \
@@ -31,24 +36,9 @@ pub(crate) static JOB: Job = Job {
             what was deleted. Returns the diff.",
         params: Args::PARAMS,
         examples: &[r#"{"path": "app/web/port"}"#],
-        locks: |state, params| {
-            written_paths(&state.config, params)
-                .iter()
-                .map(|it| PathLock::write(it.as_str()))
-                .collect()
-        },
         state_check: |state, _, params| key_writes::check_call(state, params),
         precheck: check_app_path,
-        scope: Some(|state, caller, params| {
-            permits_covering_all(
-                "config_delete",
-                state,
-                caller,
-                &written_paths(&state.config, params),
-            )
-        }),
-        has_volatile_preview: true,
-        ..Declaration::MODIFY
+        ..value_jobs::declaration::<Args>()
     },
     run: |run| Box::pin(config_delete(run)),
 };

@@ -3,16 +3,18 @@
 use crate::framework::error::invalid_param;
 use crate::framework::params::{Strings, params};
 use crate::shared::app_config_writes::{
-    apply_patch, check_app_path, check_expected_revision, may_record, params_to_redact,
-    refuse_sealed_secret_key, value_locks, writes_of_patch,
+    apply_patch, check_app_path, check_expected_revision, may_record, refuse_sealed_secret_key,
+    writes_of_patch,
 };
-use crate::shared::config_path_permits::{covering_permits, revealable_paths};
+use crate::shared::config_path_permits::revealable_paths;
 use crate::shared::secret_answers;
+use crate::shared::value_jobs::{self, WritesValues};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::job::path_lock::PathLock;
-use tiebeam_core::{ConfigPath, State};
+use tiebeam_core::job::value_access::ValueAccess;
+use tiebeam_core::{ConfigPath, ConfigTree, State};
 use tiebeam_proto::RpcError;
 
 /// A record lists each lock.
@@ -32,10 +34,16 @@ params! { struct Args<'a> {
     plain: Strings<'a> = secret_answers::Args::plain;
 }}
 
+impl WritesValues for Args<'_> {
+    fn access<'a>(_: &ConfigTree, params: &'a Params) -> ValueAccess<'a> {
+        let Args { path, value, .. } = Args::read(params);
+        ValueAccess { merges: true, ..ValueAccess::setting(path, value) }
+    }
+}
+
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "config_merge",
-        group: "configuration",
         summary: "Merge a map into the `app` section of the configuration",
         description: "Follows RFC 7396: maps are merged, `null` removes a key, and any other \
             value replaces the existing one. Keys that the map does not name are unchanged, \
@@ -46,16 +54,10 @@ pub(crate) static JOB: Job = Job {
         params: Args::PARAMS,
         examples: &[r#"{"path": "app/web", "value": {"port": 8081, "debug": null}}"#],
         locks,
-        state_check: |state, _, params| secret_answers::check_values(state, params),
-        extra_secrets: params_to_redact,
         suspect_params,
         precheck: check_params,
-        scope: Some(|state, caller, params| {
-            covering_permits("config_merge", state, caller, params)
-        }),
-        has_volatile_preview: true,
         takes_configuration: true,
-        ..Declaration::MODIFY
+        ..value_jobs::declaration::<Args>()
     },
     run: |run| Box::pin(config_merge(run)),
 };
@@ -76,11 +78,12 @@ fn locks(state: &State, params: &Params) -> Vec<PathLock> {
     let is_narrow = (1..=KEY_LOCKS_MAX).contains(&keys.len())
         && args.expect_revision.is_none()
         && keys.iter().all(|key| state.config.get(key).is_some());
+    let access = Args::access(&state.config, params);
     if !is_narrow {
-        return value_locks(state, params);
+        return value_jobs::locks(state, params, &access);
     }
     let writes = keys.iter().map(|key| PathLock::write(key.as_str()));
-    writes.chain(secret_answers::lock(state, params)).collect()
+    writes.chain(secret_answers::lock(state, params, &access)).collect()
 }
 
 fn suspect_params(state: &State, params: &Params) -> Vec<&'static str> {
@@ -98,7 +101,7 @@ async fn config_merge(run: Run) -> Result<Value, JobError> {
     refuse_sealed_secret_key(&patch)?;
     check_expected_revision(&run, &path)?;
     let keep = args.nulls == Some("keep");
-    secret_answers::store(&run, || {
+    secret_answers::store(&run, &Args::access(&run.config(), run.params()), || {
         apply_patch(&run, &path, &patch, keep, &revealable_paths(&run))
     })?;
     Ok(json!(run.config_changes()))

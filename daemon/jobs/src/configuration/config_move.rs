@@ -1,14 +1,13 @@
 //! `config_move`: renames a value or a subtree below `app`, with its secrets.
 
 use super::restored_secrets;
+use crate::framework::params::params;
 use crate::shared::app_config_writes::{check_path_lengths, secret_paths};
-use crate::shared::change_paths::{MOVE, MoveArgs};
-use crate::shared::config_path_permits::{
-    change_permits, check_size_of_marks, permitted_paths, revealable_paths,
-};
+use crate::shared::config_path_permits::{check_size_of_marks, permitted_paths, revealable_paths};
 use crate::shared::secret_marks::{
     self, Removal, Schemas, has_only_marks, rules, rules_for_secret, with_marks,
 };
+use crate::shared::value_jobs::{self, WritesValues};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -17,35 +16,54 @@ use tiebeam_core::config::tree::sealed_ciphertext;
 use tiebeam_core::config::validation::check_secret_against_schemas;
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::job::path_lock::PathLock;
+use tiebeam_core::job::value_access::ValueAccess;
 use tiebeam_core::kept_secrets::sealed_paths;
-use tiebeam_core::{ConfigPath, State, feature_level};
+use tiebeam_core::{ConfigPath, ConfigTree, State, feature_level};
 use tiebeam_proto::phrases::NOTHING_AT;
 use tiebeam_proto::{FailureCause, RpcError};
 
+params! { struct Args {
+    /// the path to rename, below `app`
+    from: ConfigPath = mandatory(Path);
+    /// its new path, which must not exist yet
+    to: ConfigPath = mandatory(Path);
+}}
+
+impl WritesValues for Args {
+    fn access<'a>(_: &ConfigTree, params: &'a Params) -> ValueAccess<'a> {
+        let Args { from, to } = Args::read(params);
+        ValueAccess {
+            set: vec![(to, None)],
+            delete: vec![from.clone()],
+            read: vec![from],
+            ..ValueAccess::default()
+        }
+    }
+}
+
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
-        name: MOVE,
-        group: "configuration",
+        name: "config_move",
         summary: "Rename a value or a subtree, with its secrets",
         description: "Moves what is at `from` to `to` in one revision, with the schemas at and \
             below `from`. A secret stays one, and must pass the schemas of its new path. Permits \
             stay where they are. One permit must allow `config_get` and `config_delete` for \
             `from`, and `config_set` for `to`, and only an administrator moves a schema with \
             rules. Returns the diff.",
-        params: MoveArgs::PARAMS,
+        params: Args::PARAMS,
         examples: &[r#"{"from": "app/web", "to": "app/shop/web"}"#],
         locks,
         precheck: check_params,
-        scope: Some(|state, caller, params| change_permits(MOVE, state, caller, params)),
-        has_volatile_preview: true,
+        permit_rule: "one permit must allow config_get and config_delete for `from`, and \
+            config_set for `to`",
         since_level: feature_level::MOVES,
-        ..Declaration::MODIFY
+        ..value_jobs::declaration::<Args>()
     },
     run: |run| Box::pin(async move { config_move(&run) }),
 };
 
 fn locks(state: &State, params: &Params) -> Vec<PathLock> {
-    let MoveArgs { from, to } = MoveArgs::read(params);
+    let Args { from, to } = Args::read(params);
     let has_schema = overlapping_schemas(&state.config, &from).iter().any(|it| from.covers(&it.0));
     let writes_schemas = has_schema || !sealed_paths(&state.config, &from).is_empty();
     let paths = [from.as_str(), to.as_str()].into_iter().chain(writes_schemas.then_some("schemas"));
@@ -53,7 +71,7 @@ fn locks(state: &State, params: &Params) -> Vec<PathLock> {
 }
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
-    let MoveArgs { from, to } = MoveArgs::read(params);
+    let Args { from, to } = Args::read(params);
     for (field, path) in [("from", &from), ("to", &to)] {
         if path.section() != "app" {
             return Err(RpcError::invalid(field, "give a path below `app`, such as app/web/port"));
@@ -66,14 +84,14 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
     Ok(())
 }
 
-impl MoveArgs {
+impl Args {
     fn target_of(&self, source: &ConfigPath) -> ConfigPath {
         source.segments().skip(self.from.depth()).fold(self.to.clone(), |at, key| at.child(&key))
     }
 }
 
 /// Takes along the schemas at and below `from`. Their marks also stay there.
-fn move_schemas(run: &Run, args: &MoveArgs) -> Result<Vec<ConfigPath>, JobError> {
+fn move_schemas(run: &Run, args: &Args) -> Result<Vec<ConfigPath>, JobError> {
     let (config, mut schemas) = (run.config(), Schemas::new());
     for (source, schema) in run.schemas(&args.from).into_iter().filter(|it| args.from.covers(&it.0))
     {
@@ -105,7 +123,7 @@ fn move_schemas(run: &Run, args: &MoveArgs) -> Result<Vec<ConfigPath>, JobError>
 
 /// Checks that each secret stays one and fits its new path, and that each value in clear stays in
 /// clear. `value` is redacted.
-fn move_secrets(run: &Run, args: &MoveArgs, value: &Value) -> Result<Vec<ConfigPath>, JobError> {
+fn move_secrets(run: &Run, args: &Args, value: &Value) -> Result<Vec<ConfigPath>, JobError> {
     let before = &run.state().config;
     let sources = sealed_paths(before, &args.from);
     let targets = Vec::from_iter(sources.iter().map(|source| args.target_of(source)));
@@ -143,8 +161,8 @@ fn move_secrets(run: &Run, args: &MoveArgs, value: &Value) -> Result<Vec<ConfigP
 }
 
 fn config_move(run: &Run) -> Result<Value, JobError> {
-    let args = MoveArgs::read(run.params());
-    let MoveArgs { from, to } = &args;
+    let args = Args::read(run.params());
+    let Args { from, to } = &args;
     run.depend_on(&ConfigPath::root().child("schemas"));
     let Some(value) = run.get_config(from) else {
         return Err(JobError::caused(FailureCause::Absent, format!("{NOTHING_AT}{from}")));

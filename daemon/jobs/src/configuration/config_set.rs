@@ -2,17 +2,18 @@
 
 use crate::framework::params::{Strings, params};
 use crate::shared::app_config_writes::{
-    check_app_path, check_expected_revision, given_values, may_record, params_to_redact,
-    refuse_sealed_secret_key, setting, value_locks, write_value_sealing_secrets,
+    check_app_path, check_expected_revision, refuse_sealed_secret_key, write_value_sealing_secrets,
 };
-use crate::shared::config_path_permits::{covering_permits, revealable_paths};
+use crate::shared::config_path_permits::revealable_paths;
+use crate::shared::value_jobs::{self, WritesValues};
 use crate::shared::{key_writes, secret_answers};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::job::overwrite;
+use tiebeam_core::job::value_access::ValueAccess;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
-use tiebeam_core::{ConfigPath, State};
+use tiebeam_core::{ConfigPath, ConfigTree, State};
 
 params! { struct Args<'a> {
     /// the path to set, below `app`, such as app/web/port
@@ -29,10 +30,16 @@ params! { struct Args<'a> {
     as_text: bool = key_writes::Args::as_text;
 }}
 
+impl WritesValues for Args<'_> {
+    fn access<'a>(_: &ConfigTree, params: &'a Params) -> ValueAccess<'a> {
+        let Args { path, value, .. } = Args::read(params);
+        ValueAccess::setting(path, value)
+    }
+}
+
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "config_set",
-        group: "configuration",
         summary: "Set a value in the `app` section of the configuration",
         description: "Replaces the value at `path` and creates any missing parent maps. With \
             `expect_revision`, the job ends in `conflict` unless the last change at or below \
@@ -43,22 +50,14 @@ pub(crate) static JOB: Job = Job {
             diff.",
         params: Args::PARAMS,
         examples: &[r#"{"path": "app/web/port", "value": 8080}"#],
-        locks: value_locks,
         state_check: |state, _, params| {
             key_writes::check_call(state, params)?;
-            secret_answers::check_values(state, params)
-        },
-        extra_secrets: params_to_redact,
-        suspect_params: |state, params| {
-            let may_record = may_record(&state.config, &setting(given_values(params)));
-            Vec::from_iter((!may_record).then_some("value"))
+            secret_answers::check_values(state, params, &Args::access(&state.config, params))
         },
         precheck: check_app_path,
-        scope: Some(|state, caller, params| covering_permits("config_set", state, caller, params)),
-        has_volatile_preview: true,
         may_overwrite,
         takes_configuration: true,
-        ..Declaration::MODIFY
+        ..value_jobs::declaration::<Args>()
     },
     run: |run| Box::pin(config_set(run)),
 };
@@ -84,7 +83,8 @@ async fn config_set(run: Run) -> Result<Value, JobError> {
     refuse_sealed_secret_key(&value)?;
     let leaf = (!value.is_object()).then(|| value.clone());
     let write = || write_value_sealing_secrets(&run, &path, value, &revealable_paths(&run));
-    key_writes::check_size(&run, secret_answers::store(&run, write))?;
+    let access = ValueAccess::setting(path.clone(), args.value);
+    key_writes::check_size(&run, secret_answers::store(&run, &access, write))?;
     if args.forget_old {
         run.add_state_write(PlannedStateWrite::ForgetSecrets { path: path.to_string() });
     }

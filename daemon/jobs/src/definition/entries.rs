@@ -6,7 +6,6 @@ use super::document::{Entry, Section};
 use super::{export, secrets};
 use crate::feeds::feed_config::NotificationFeedFilter;
 use crate::schedules::schedule_config::{all_schedules, give_to_caller};
-use crate::shared::app_config_writes::given_values;
 use crate::shared::{leavers, secret_answers};
 use crate::templates::template_set::parse_template;
 use crate::{JobError, Run};
@@ -57,10 +56,11 @@ pub(super) fn check_scheduled_params(state: &State, entry: &Entry<'_>) -> Result
     }
     let mut in_clear = entry.fields["params"].as_object().cloned().unwrap_or_default();
     in_clear.retain(|_, value| !secrets::references(value).contains_key(&ConfigPath::root()));
+    let access = job.declaration.values.map(|values| values(&state.config, &in_clear));
+    if let Some(access) = access.filter(|it| !it.given().is_empty()) {
+        return secret_answers::check_values(state, &in_clear, &access);
+    }
     match job.declaration.name {
-        "config_set" | "config_merge" | "config_change" if !given_values(&in_clear).is_empty() => {
-            secret_answers::check_values(state, &in_clear)
-        }
         "cluster_apply" | "cluster_diff" if in_clear.contains_key("definition") => {
             super::check_call(state, &in_clear).map(drop)
         }

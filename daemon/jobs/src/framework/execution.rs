@@ -109,7 +109,7 @@ pub(crate) fn review_changes(job: &Job, run: &Run) -> Result<(), JobError> {
         free_permits::review_writes(run)?;
     }
     if has_changed("app") {
-        config_path_permits::check_size_limits(run, job.declaration.name)?;
+        config_path_permits::check_size_limits(run, &job.declaration)?;
     }
     if has_changed("users") {
         leavers::warn_of_what_stops(run);

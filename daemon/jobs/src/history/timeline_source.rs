@@ -3,7 +3,6 @@
 
 use super::reader::{ConfigChangeQuery, JobHistoryReader};
 use super::{live_condition, live_job_summary, live_state};
-use crate::shared::change_paths::MOVE;
 use crate::shared::config_path_permits::permitted_paths;
 use crate::shared::old_secrets::Redactor;
 use crate::shared::plan_state;
@@ -61,7 +60,8 @@ impl<'a> JobHistoryTimelineSource<'a> {
     /// Only the fields that `config_log` shows, so that a new field of records stays hidden.
     fn as_in_log(&self, record: &JobRecord) -> Value {
         let is_readable = |path: &Value| path.as_str().is_some_and(|path| self.may_read_log(path));
-        let shows_move = *record.name == *MOVE && record.parameters.values().all(is_readable);
+        let shows_move =
+            *record.name == *"config_move" && record.parameters.values().all(is_readable);
         json!({
             "job": record.job,
             "name": record.name,

@@ -4,6 +4,7 @@
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use tiebeam_devices::hostlist;
+use tiebeam_history::search_filter::is_value_job;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::{Change, JobRecord, locked_device, written_path};
 use tiebeam_proto::timeline::rows::ellipsize;
@@ -74,7 +75,7 @@ impl AffectedResources {
 
 /// The parameters of `config_change` may be hidden as a secret, so its locks name its paths.
 fn first_changed_lock(record: &JobRecord) -> Option<String> {
-    if ![super::change_paths::JOB, super::change_paths::MOVE].contains(&&*record.name) {
+    if !is_value_job(&record.name) || record.parameters.contains_key("path") {
         return None;
     }
     record.scheduling.locks.iter().find_map(|lock| written_path(lock)).map(str::to_owned)

@@ -6,7 +6,7 @@
 //! value is written in two steps: first without its secret fields, then each secret in encrypted
 //! form. The list of writes therefore never contains a plaintext secret.
 
-use super::{change_paths, secret_answers, secret_marks};
+use super::secret_marks;
 use crate::framework::params::params;
 use crate::{JobError, Run};
 use serde_json::{Value, json};
@@ -19,8 +19,7 @@ use tiebeam_core::config::transaction;
 use tiebeam_core::config::tree::{SEALED, TreeError, TreeNode, sealed_secret_digest};
 use tiebeam_core::config::validation::has_secret_mark;
 use tiebeam_core::job::declaration::Params;
-use tiebeam_core::job::path_lock::PathLock;
-use tiebeam_core::{ConfigPath, ConfigTree, State, config};
+use tiebeam_core::{ConfigPath, ConfigTree, config};
 use tiebeam_proto::limits::{CONFIG_LIMITS, VALUE_PATH_BYTES_MAX};
 use tiebeam_proto::{ErrorCode, FailureCause, RpcError};
 
@@ -29,14 +28,8 @@ const SEALED_BYTES_MIN: usize = 128;
 
 params! { struct SharedArgs<'a> {
     path: Option<&'a str> = optional(Path);
-    value: Option<&'a Value> = optional(Object);
     expect_revision: Option<i64> = optional(Int);
 }}
-
-/// The write lock of a job that changes `path`.
-pub(crate) fn path_param_write_lock(_: &State, params: &Params) -> Vec<PathLock> {
-    vec![PathLock::write(SharedArgs::read(params).path.unwrap_or_default())]
-}
 
 /// Refuses a path outside the `app` section. The error's hint names the jobs that can change that
 /// path's section.
@@ -54,48 +47,8 @@ pub(crate) fn check_app_path(params: &Params) -> Result<(), RpcError> {
         .hint(format!("use {jobs}")))
 }
 
-/// The values of a call of `config_set`, `config_merge` or `config_change`, with their paths.
-pub(crate) fn given_values(params: &Params) -> Vec<(ConfigPath, &Value)> {
-    let args = SharedArgs::read(params);
-    let path = args.path.and_then(|text| ConfigPath::parse(text).ok());
-    path.zip(args.value).into_iter().chain(change_paths::Args::read(params).values()).collect()
-}
-
 pub(crate) fn setting(values: Vec<(ConfigPath, &Value)>) -> Writes<'_> {
     values.into_iter().map(|(at, value)| (at, Some(Cow::Borrowed(value)))).collect()
-}
-
-/// The locks of a job that writes a value at `path`.
-pub(crate) fn value_locks(state: &State, params: &Params) -> Vec<PathLock> {
-    let mark = secret_answers::lock(state, params);
-    path_param_write_lock(state, params).into_iter().chain(mark).collect()
-}
-
-/// The names of the parameters to redact in the job's record.
-pub(crate) fn params_to_redact(state: &State, params: &Params) -> Vec<&'static str> {
-    let is_secret = may_be_secret(state, params, || path_param_write_lock(state, params));
-    Vec::from_iter(is_secret.then_some("value"))
-}
-
-/// Whether a part of a call's values is a secret, or may be one when a job with these locks runs.
-pub(crate) fn may_be_secret(
-    state: &State,
-    params: &Params,
-    locks: impl Fn() -> Vec<PathLock>,
-) -> bool {
-    // Also redact the value if this job may have to wait for a job that changes a schema. The new
-    // schema may mark part of the value as secret. Redacting it then would be too late, because the
-    // parameters are stored in the job's record at submission.
-    let may_await_schema = || {
-        state.has_lock_conflict(&[PathLock::read("schemas")]) && state.has_lock_conflict(&locks())
-    };
-    let is_marked =
-        |(path, value): &(ConfigPath, &Value)| !secret_paths(&state.config, path, value).is_empty();
-    let values = given_values(params);
-    !values.is_empty()
-        && (secret_answers::has_secrets(params)
-            || values.iter().any(is_marked)
-            || may_await_schema())
 }
 
 /// The paths that a call writes, each with its new value. `None` removes a path.

@@ -2,7 +2,7 @@
 //! so a new job is covered by default.
 
 use super::saved_plan_records::{FIRMWARE_UPDATE, applies_firmware_plan};
-use super::{change_paths, free_permits, freezes, key_writes, plan_state, wildcards};
+use super::{free_permits, freezes, plan_state, wildcards};
 use serde_json::Value;
 use tiebeam_core::config::general_settings::Setting;
 use tiebeam_core::job::call_validation::CallOptions;
@@ -45,6 +45,9 @@ pub fn is_free(config: &ConfigTree, job: &Declaration, user: &str, params: &Para
         strings(&setting(config, "free_paths"))
             .any(|free| ConfigPath::parse(free).is_ok_and(|free| free.covers(path)))
     };
+    if let Some(access) = job.values.map(|values| values(config, params)) {
+        return access.written().next().is_some() && access.written().all(is_free_path);
+    }
     match job.name {
         _ if job.kind == Kind::Read => true,
         GRANT | REQUEST | REJECT => true,
@@ -52,14 +55,6 @@ pub fn is_free(config: &ConfigTree, job: &Declaration, user: &str, params: &Para
         "token_revoke" | "permit_revoke" | "config_confirm" | "config_revert" => true,
         "user_passwd" | "token_create" => text("username").is_none_or(|name| name == user),
         FIRMWARE_UPDATE if !applies_firmware_plan(params) => true,
-        "config_set" | "config_merge" | "config_delete" => {
-            key_writes::written_paths(config, params).iter().all(is_free_path)
-        }
-        change_paths::JOB | change_paths::MOVE => {
-            let mut written = change_paths::rights(job.name, params);
-            written.retain(|(right, _)| *right != "config_get");
-            !written.is_empty() && written.iter().all(|(_, path)| is_free_path(path))
-        }
         name => is_free_job(config, name) && !free_permits::issues_one(name, params),
     }
 }

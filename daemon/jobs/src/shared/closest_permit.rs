@@ -48,7 +48,7 @@ pub fn denial_hint(
     params: &Params,
 ) -> Option<String> {
     let own = || state.valid_user_permits(caller.user, caller.now);
-    if let Some(hint) = config_path_permits::denial_hint(job.name, state, caller) {
+    if let Some(hint) = config_path_permits::denial_hint(job, state, caller) {
         let path = params.get("path").and_then(|it| it.as_str()).unwrap_or_default();
         let closest = own().filter(|(_, it)| !it.paths.is_empty()).min_by_key(|(_, permit)| {
             let lacks_job = permit.may.iter().all(|may| may.split('/').next() != Some(job.name));

@@ -1,7 +1,6 @@
 //! Checks path permits, which delegate the right to run config jobs on specific config paths. This
 //! module decides which calls such a permit authorizes, and which values its holder may read.
 
-use super::change_paths;
 use crate::framework::error::list_some;
 use crate::{JobError, Run};
 use serde_json::Value;
@@ -9,7 +8,8 @@ use std::collections::BTreeSet;
 use tiebeam_core::access::permits::Permit;
 use tiebeam_core::config::path::without_descendants;
 use tiebeam_core::device_action_state::PermitsCoveringJob;
-use tiebeam_core::job::declaration::{Caller, Params};
+use tiebeam_core::job::declaration::{Caller, Declaration, Params};
+use tiebeam_core::job::value_access::ValueAccess;
 use tiebeam_core::unconfirmed_changes::ConfigValueBeforeChange;
 use tiebeam_core::{ConfigPath, ConfigTree, State};
 
@@ -59,7 +59,7 @@ pub(crate) fn permits_where(
     PermitsCoveringJob { permits: covering.map(|(id, _)| *id).collect(), ..Default::default() }
 }
 
-/// The caller's permits that cover a call of one of [`JOBS`].
+/// The caller's permits that cover a call of one of [`JOBS`] that declares no values.
 pub(crate) fn covering_permits(
     job: &str,
     state: &State,
@@ -88,18 +88,16 @@ pub(crate) fn permits_covering_all(
     })
 }
 
-/// The caller's permits of which each one covers a whole `config_change` or `config_move`.
-pub(crate) fn change_permits(
-    job: &str,
+/// The caller's permits of which each one allows all that a call does to values.
+pub(crate) fn value_permits(
     state: &State,
     caller: Caller<'_>,
-    params: &Params,
+    access: &ValueAccess<'_>,
 ) -> PermitsCoveringJob {
-    let rights = change_paths::rights(job, params);
     let covers = |permit: &Permit| {
         let own = BTreeSet::from_iter(paths_of_permit(permit));
-        (permit.allows("config_set") || permit.allows("config_delete"))
-            && rights.iter().all(|(job, path)| permit.allows(job) && path.is_within(&own))
+        (permit.allows(access.right_to_set()) || permit.allows("config_delete"))
+            && access.rights().all(|(right, path)| permit.allows(right) && path.is_within(&own))
     };
     let valid = state.valid_user_permits(caller.user, caller.now);
     let permits = valid.filter(|(_, permit)| covers(permit)).map(|(id, _)| *id).collect();
@@ -136,21 +134,14 @@ pub(crate) fn check_size_of_marks(
 }
 
 /// Tells a caller who was denied a job on values what their permits allow instead.
-pub(super) fn denial_hint(job: &str, state: &State, caller: Caller<'_>) -> Option<String> {
-    let rule = match job {
-        change_paths::JOB => Some(
-            "one permit must allow config_set for all paths of `set`, config_delete for `delete`, \
-             and config_get for `expect`",
-        ),
-        change_paths::MOVE => Some(
-            "one permit must allow config_get and config_delete for `from`, and config_set for \
-             `to`",
-        ),
-        _ => None,
-    };
-    if let Some(rule) = rule {
-        return denial_hint("config_set", state, caller).map(|own| format!("{rule}; {own}"));
+pub(super) fn denial_hint(job: &Declaration, state: &State, caller: Caller<'_>) -> Option<String> {
+    if job.permit_rule.is_empty() {
+        return describe_permits(job.name, state, caller);
     }
+    describe_permits("config_set", state, caller).map(|own| format!("{}; {own}", job.permit_rule))
+}
+
+fn describe_permits(job: &str, state: &State, caller: Caller<'_>) -> Option<String> {
     let job = if job == "config_schema_set" { MARK_SECRETS } else { job };
     let mut own = state.valid_user_permits(caller.user, caller.now);
     let is_for_paths = JOBS.contains(&job) || TEAM_JOBS.contains(&job);
@@ -233,19 +224,20 @@ fn check_size_limit(run: &Run, id: u64, permit: &Permit) -> Result<(), JobError>
 }
 
 /// Checks that each change of a holder's job has a permit with room for it.
-pub(crate) fn check_size_limits(run: &Run, job: &str) -> Result<(), JobError> {
+pub(crate) fn check_size_limits(run: &Run, job: &Declaration) -> Result<(), JobError> {
     let state = run.state();
     if !run.needs_permit(&state) {
         return Ok(());
     }
     let caller = run.caller_and_time();
-    let whole = [change_paths::JOB, change_paths::MOVE]
-        .contains(&job)
-        .then(|| change_permits(job, &state, caller, run.params()));
-    let permits =
-        caller_permits_for_job(if whole.is_some() { "config_set" } else { job }, &state, caller)
-            .filter(|(id, _)| run.may_use_permit(**id))
-            .filter(|(id, _)| whole.as_ref().is_none_or(|whole| whole.permits.contains(id)));
+    // A job that is no entry of `may` has only the permits that cover the whole call.
+    let values = job.values.filter(|_| !JOBS.contains(&job.name));
+    let access = values.map(|values| values(&state.config, run.params()));
+    let whole = access.as_ref().map(|it| value_permits(&state, caller, it));
+    let right = access.as_ref().map_or(job.name, ValueAccess::right_to_set);
+    let permits = caller_permits_for_job(right, &state, caller)
+        .filter(|(id, _)| run.may_use_permit(**id))
+        .filter(|(id, _)| whole.as_ref().is_none_or(|whole| whole.permits.contains(id)));
     let (fitting, full): (Vec<_>, Vec<_>) = permits
         .map(|(id, permit)| (permit, check_size_limit(run, *id, permit)))
         .partition(|(_, checked)| checked.is_ok());

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use tiebeam_core::config::keys::{has_leaf, index_of, matching};
 use tiebeam_core::config::tree::TreeNode;
 use tiebeam_core::job::declaration::Params;
+use tiebeam_core::job::value_access::ValueAccess;
 use tiebeam_core::{ConfigPath, ConfigTree, State};
 use tiebeam_proto::json::integers_fit_i64;
 use tiebeam_proto::keys::{INDEX_OUTPUT, KeyMatch, TOO_LARGE_OUTPUT};
@@ -45,15 +46,14 @@ pub(crate) fn check_call(state: &State, params: &Params) -> Result<(), RpcError>
 
 /// The text may be stored as a list, whose items have rules of their own for likely secrets.
 fn check_text_of_list(state: &State, params: &Params) -> Result<(), RpcError> {
-    let text = Args::read(params).value.and_then(Value::as_str).unwrap_or_default();
+    let Args { path, value, .. } = Args::read(params);
+    let text = value.and_then(Value::as_str).unwrap_or_default();
     let Ok(list) = serde_json::from_str::<Vec<Value>>(text) else { return Ok(()) };
-    let mut typed = params.clone();
-    typed.insert(Args::value.name.to_owned(), list.into());
-    secret_answers::check_values(state, &typed)
+    secret_answers::check_values(state, params, &ValueAccess::setting(path, Some(&list.into())))
 }
 
-/// The paths that a call may change: its `path`, and the neighbours that a prefix matches.
-pub(crate) fn written_paths(config: &ConfigTree, params: &Params) -> Vec<ConfigPath> {
+/// The paths that a call may delete: its `path`, and the neighbours that a prefix matches.
+pub(crate) fn matched_paths(config: &ConfigTree, params: &Params) -> Vec<ConfigPath> {
     let Args { path, r#match, .. } = Args::read(params);
     let mut paths = Vec::new();
     if r#match.and_then(KeyMatch::parse) == Some(KeyMatch::Prefix) {

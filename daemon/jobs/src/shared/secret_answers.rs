@@ -3,7 +3,7 @@
 //! No job erases a record, so the check runs before a call becomes a job. The answer is stored as
 //! the path's mark, in the revision of the value.
 
-use super::app_config_writes::{given_values, secret_paths, value_at};
+use super::app_config_writes::{secret_paths, value_at};
 use super::config_path_permits::{MARK_SECRETS, check_size_of_marks, permitted_paths};
 use super::secret_marks::{self, Schemas, is_declared_plain};
 use crate::framework::error::list_some;
@@ -15,6 +15,7 @@ use tiebeam_core::config::path::without_descendants;
 use tiebeam_core::config::validation::is_secret;
 use tiebeam_core::job::declaration::Params;
 use tiebeam_core::job::path_lock::PathLock;
+use tiebeam_core::job::value_access::ValueAccess;
 use tiebeam_core::{ConfigPath, ConfigTree, State};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::error::shown;
@@ -42,12 +43,11 @@ struct Answers {
 }
 
 impl Answers {
-    fn read(params: &Params) -> Result<Answers, RpcError> {
-        let (args, values) = (Args::read(params), given_values(params));
+    fn read(params: &Params, values: &Values<'_>) -> Result<Answers, RpcError> {
+        let args = Args::read(params);
         let parse = |field: &str, texts: Strings<'_>| -> Result<_, RpcError> {
             let paths = texts.iter().map(|text| {
-                let path =
-                    ConfigPath::parse(text).ok().filter(|at| given_at(&values, at).is_some());
+                let path = ConfigPath::parse(text).ok().filter(|at| given_at(values, at).is_some());
                 path.ok_or_else(|| {
                     RpcError::invalid(field, format!("this call has no value for {}", shown(text)))
                         .hint("write each path from its top, such as app/db/password, without `*`")
@@ -80,14 +80,19 @@ pub(crate) fn has_secrets(params: &Params) -> bool {
 }
 
 /// The lock of a call that stores a mark.
-pub(crate) fn lock(state: &State, params: &Params) -> Option<PathLock> {
-    let new = Answers::read(params).ok()?.new_in(&state.config);
+pub(crate) fn lock(state: &State, params: &Params, access: &ValueAccess<'_>) -> Option<PathLock> {
+    let new = Answers::read(params, &access.given()).ok()?.new_in(&state.config);
     (!new.is_empty()).then(|| PathLock::write("schemas"))
 }
 
 /// Checks a call of a job that takes values.
-pub(crate) fn check_values(state: &State, params: &Params) -> Result<(), RpcError> {
-    let (answers, values) = (Answers::read(params)?, given_values(params));
+pub(crate) fn check_values(
+    state: &State,
+    params: &Params,
+    access: &ValueAccess<'_>,
+) -> Result<(), RpcError> {
+    let values = access.given();
+    let answers = Answers::read(params, &values)?;
     for at in &answers.plain {
         let marked = secret_paths(&state.config, at, given_at(&values, at).unwrap_or_default());
         if let Some(secret) = marked.first().or(answers.secrets.get(at)) {
@@ -97,8 +102,7 @@ pub(crate) fn check_values(state: &State, params: &Params) -> Result<(), RpcErro
     }
     let mut suspects = suspects(&state.config, &values);
     suspects.retain(|at| !at.is_within(&answers.secrets) && !at.is_within(&answers.plain));
-    let field = if params.contains_key("set") { "set" } else { "value" };
-    refuse(field, &suspects).map_err(|error| {
+    refuse(access.param, &suspects).map_err(|error| {
         error.hint(
             "add --secret to encrypt it, or --plain if it is no secret. In a call, list its path \
              in `secrets` or in `plain`",
@@ -155,16 +159,17 @@ fn collect_guesses<'a>(at: ConfigPath, value: &'a Value, found: &mut Vec<(Config
 /// Stores the call's answers as marks, and then its values by `write_values`.
 pub(crate) fn store(
     run: &Run,
+    access: &ValueAccess<'_>,
     write_values: impl FnOnce() -> Result<(), JobError>,
 ) -> Result<(), JobError> {
     let (state, params) = (run.state(), run.params());
     // A secret may have been deleted while this job waited.
-    check_values(&state, params)?;
-    let new = Answers::read(params)?.new_in(&state.config);
+    check_values(&state, params, access)?;
+    let values = access.given();
+    let new = Answers::read(params, &values)?.new_in(&state.config);
     mark_secrets(run, &Vec::from_iter(new.secrets.iter().cloned()))?;
     mark_plain(run, &Vec::from_iter(new.plain))?;
     write_values()?;
-    let values = given_values(params);
     for at in &new.secrets {
         if run.config().get(at).is_some_and(|node| !node.is_sealed()) {
             return Err(JobError::Failed(format!("{at} is one secret: set it as a whole")));

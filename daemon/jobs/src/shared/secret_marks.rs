@@ -13,6 +13,7 @@ use tiebeam_core::config::schema_index::overlapping_schemas;
 use tiebeam_core::config::validation::{check_schema_limits, has_secret_mark, is_secret};
 use tiebeam_core::kept_secrets::sealed_paths;
 use tiebeam_core::{ConfigPath, ConfigTree};
+use tiebeam_history::search_filter::is_value_job;
 use tiebeam_proto::record::{Change, JobRecord};
 
 /// The schemas to store, by the paths that they cover. `None` removes one.
@@ -286,7 +287,7 @@ pub(crate) fn is_opened(config: &ConfigTree, at: &ConfigPath) -> bool {
 
 /// A revision's changes without the marks that a change of values has added, which stay for good.
 pub(crate) fn undoable_changes(record: &JobRecord) -> Vec<Change> {
-    if !["config_set", "config_merge", "config_change", "config_move"].contains(&&*record.name) {
+    if !is_value_job(&record.name) {
         return record.change.to_vec();
     }
     let by_schema = record.change.iter().flat_map(|change| match &change.value {

@@ -1,6 +1,5 @@
 //! Decides which team shares a job: the group through which its user has the right to it.
 
-use super::change_paths;
 use tiebeam_core::access::user_name_reuse::team_id;
 use tiebeam_core::job::declaration::{Caller, Declaration};
 use tiebeam_core::raft_proposal::RequiredJobRights;
@@ -8,18 +7,14 @@ use tiebeam_core::replicated_state::MatchedAccessRule;
 use tiebeam_core::{State, feature_level};
 use tiebeam_proto::record::Team;
 
-/// One permit covers all that such a job shows. Any other job may show what several permits cover.
-const WITHIN_ONE_PERMIT: [&str; 13] = [
+/// One permit covers all that such a job shows, as it does for a job that declares its values. Any
+/// other job may show what several permits cover.
+const WITHIN_ONE_PERMIT: [&str; 8] = [
     "cluster_apply",
     "config_blame",
-    change_paths::JOB,
-    "config_delete",
     "config_get",
     "config_log",
-    "config_merge",
-    change_paths::MOVE,
     "config_schema_set",
-    "config_set",
     "device_power",
     "device_reboot",
     "device_run",
@@ -41,7 +36,8 @@ pub fn team_of(
         return None;
     }
     let own = Vec::from_iter(state.valid_user_permits(caller.user, caller.now));
-    let is_within_one = is_plugin_job || WITHIN_ONE_PERMIT.contains(&job.name);
+    let is_within_one =
+        is_plugin_job || job.values.is_some() || WITHIN_ONE_PERMIT.contains(&job.name);
     let covering = own.iter().filter(|(id, permit)| {
         needs.scope.as_ref().is_some_and(|scope| scope.permits.contains(id))
             && (is_within_one || own.iter().all(|(_, other)| other.to == permit.to))
