@@ -106,6 +106,7 @@ pub(crate) fn what_stops(run: &Run, user: &str) -> Stopped {
         jobs: declined_deferred_jobs(&run.state(), &after, user),
         schedules: schedules.into_iter().map(|(name, _)| name).collect(),
         permits: permits.iter().map(describe_permit).collect(),
+        permit_ids: permits.iter().map(|(id, _)| *id).collect(),
     }
 }
 

@@ -125,9 +125,23 @@ pub fn redirect_uris(state: &State) -> Vec<(Option<u32>, String)> {
 pub struct Stopped {
     pub schedules: Vec<String>,
     pub permits: Vec<String>,
+    /// The id of each of `permits`. Releases before 0.3.0 wrote none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub permit_ids: Vec<u64>,
     /// The ids of deferred jobs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub jobs: Vec<String>,
+}
+
+impl Stopped {
+    /// The id of each of `permits`. An older entry has it only at the start of the description.
+    pub fn ids_of_permits(&self) -> Vec<u64> {
+        if self.permit_ids.len() == self.permits.len() {
+            return self.permit_ids.clone();
+        }
+        let id = |text: &String| text.split(' ').next()?.parse().ok();
+        self.permits.iter().map(|text| id(text).unwrap_or(0)).collect()
+    }
 }
 
 /// The fields of a user's entry that sign-on reads.
@@ -306,17 +320,16 @@ pub fn stopped_work(state: &State) -> Vec<String> {
             let remedy = "Keep each by schedule_resume with `take_over: true`, or remove it";
             parts.push(format!("These schedules are declined: {}. {remedy}", schedules.join(", ")));
         }
-        let is_there = |text: &&String| {
-            let id = text.split(' ').next().and_then(|id| id.parse::<u64>().ok());
-            id.is_some_and(|id| state.permits.issued.contains_key(&id))
-        };
-        let (kept, ended): (Vec<_>, Vec<_>) = user.stopped.permits.iter().partition(is_there);
+        let permits = user.stopped.ids_of_permits().into_iter().zip(&user.stopped.permits);
+        let (kept, ended): (Vec<_>, Vec<_>) =
+            permits.partition(|(id, _)| state.permits.issued.contains_key(id));
         for (permits, fate, remedy) in [
             (kept, "still work", "Revoke those that you do not want"),
             (ended, "have ended", "Issue them again if needed"),
         ] {
             if !permits.is_empty() {
-                let permits = Vec::from_iter(permits.into_iter().cloned()).join(", ");
+                let permits =
+                    Vec::from_iter(permits.into_iter().map(|(_, it)| it.as_str())).join(", ");
                 parts.push(format!(
                     "These permits {fate}: {permits}. {remedy}. user_modify or user_delete \
                      clears this"
@@ -349,4 +362,19 @@ pub fn is_filter_too_deep(filter: &str) -> bool {
         depth += i32::from(byte == b'(') - i32::from(byte == b')');
         depth > 64
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stopped_permit_has_its_id_in_a_field_or_else_in_its_description() {
+        for (stored, ids) in [
+            (r#"{"schedules": [], "permits": ["for bob"], "permit_ids": [7]}"#, &[7][..]),
+            (r#"{"schedules": [], "permits": ["7 for bob (config_get)", "12 for ann"]}"#, &[7, 12]),
+        ] {
+            assert_eq!(serde_json::from_str::<Stopped>(stored).unwrap().ids_of_permits(), ids);
+        }
+    }
 }

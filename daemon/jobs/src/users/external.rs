@@ -131,6 +131,8 @@ fn set_groups(
     stopped.jobs = jobs.into_iter().take(NAMED_MAX).collect();
     stopped.permits.extend(user.stopped.permits.iter().cloned());
     stopped.permits.truncate(NAMED_MAX);
+    stopped.permit_ids.extend(user.stopped.ids_of_permits());
+    stopped.permit_ids.truncate(NAMED_MAX);
     stopped.schedules.truncate(NAMED_MAX);
     for text in &mut stopped.permits {
         text.truncate(text.floor_char_boundary(PERMIT_BYTES_MAX));
