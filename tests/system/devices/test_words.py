@@ -150,6 +150,6 @@ def test_an_exponent_without_a_point_stays_a_string(cluster, command, word):
 def test_an_exponent_with_a_point_is_a_number_only_in_a_file(cluster):
     path = f"app/words/{new_name()}"
     typed = cluster.cli("config", "set", path, "1.0e+5", check=False)
-    assert typed.returncode == 2 and "write 100000.0 " in typed.stderr
+    assert typed.returncode == 2 and "a plain number" in typed.stderr
     assert "warning" not in store(cluster, "config import", path, "1.0e+5")
     assert cluster.client.config_get(path) == 1e5
