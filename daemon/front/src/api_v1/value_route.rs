@@ -47,7 +47,7 @@ pub(super) async fn get(
         }
         Some(value) => http_response::json(StatusCode::OK, value),
         None => {
-            let error = RpcError::absent("path", &path);
+            let error = RpcError::absent("path", path);
             super::response_rendering::error_response(StatusCode::NOT_FOUND, &error, query)
         }
     };
