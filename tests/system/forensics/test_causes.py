@@ -13,7 +13,16 @@ import tiebeam
 from playwright.sync_api import expect
 
 from forensics.commands import offline, run, save_bundle, save_checkpoint, search, verify
-from forensics.things import KINDS, make_things, name_of, upload_plugin
+from forensics.things import (
+    FURTHER_KINDS,
+    KINDS,
+    MAIN_KINDS,
+    further_recipes,
+    main_recipes,
+    make_things,
+    name_of,
+    upload_plugin,
+)
 from lab import buckets
 from lab.answers import FIRST_LINES, ask, assert_names, missing, times_in, wait_for_answer
 from lab.browser import Profile, launcher
@@ -215,6 +224,7 @@ def test_a_notification_has_the_cause(rollout):
     assert "80a" not in json.dumps(rollout.message["data"]["cause"])
 
 
+@pytest.mark.long
 def test_the_console_shows_the_cause(cluster, rollout):
     with (
         launcher() as launch,
@@ -332,6 +342,7 @@ def test_a_failed_run_names_what_changed_before_its_schedule(cluster, alice):
     assert_names(before, "alice", change)
 
 
+@pytest.mark.long
 def test_the_answer_about_a_dead_node_begins_with_its_silence(make_cluster):
     cluster = make_cluster(3)
     node = next(node for node in cluster.nodes if node is not cluster.master())
@@ -390,12 +401,29 @@ def test_a_run_names_its_schedule(cluster, gap):
 
 @pytest.fixture(scope="module")
 def things(site, cluster, alice, bob):
-    things = make_things(site, alice, bob)
-    wait_for_record(cluster, things["gone", KINDS[0]].facts[1])
-    return things
+    cluster.user("holder", "exausers")
+    buckets.add_bucket(cluster, "models")
+    return make_things(site, alice, bob, MAIN_KINDS, main_recipes)
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.fixture(scope="module")
+def further_things(site, things, alice, bob):
+    """Adds the further kinds to `things`."""
+    things.update(make_things(site, alice, bob, FURTHER_KINDS, further_recipes))
+
+
+def cases_of(kinds):
+    """The core has the further kinds in a table, without the daemon's indexes."""
+    return [it if it in MAIN_KINDS else pytest.param(it, marks=pytest.mark.long) for it in kinds]
+
+
+@pytest.fixture(params=cases_of(KINDS))
+def kind(request):
+    if request.param in FURTHER_KINDS:
+        request.getfixturevalue("further_things")
+    return request.param
+
+
 @pytest.mark.parametrize("word", ["kept", "gone"])
 def test_the_first_sentence_says_who_made_or_deleted_a_thing_and_why(cluster, things, word, kind):
     thing = things[word, kind]
@@ -409,7 +437,6 @@ def test_the_first_sentence_says_who_made_or_deleted_a_thing_and_why(cluster, th
     assert is_gone == (word == "gone"), first
 
 
-@pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("word", ["kept", "gone"])
 def test_a_bare_name_is_enough(cluster, things, word, kind):
     thing = things[word, kind]
@@ -424,13 +451,12 @@ def test_a_job_is_a_subject(cluster, things):
         assert_names(told(cluster, about, 1), *facts)
 
 
-@pytest.mark.parametrize("kind", KINDS)
 def test_the_state_is_named_if_it_is_older_than_the_period(cluster, things, kind):
     thing = things["gone", kind]
     assert_names(told(cluster, f"{kind}:{thing.name}", 1, since=now().isoformat()), *thing.facts)
 
 
-@pytest.mark.parametrize("kind", [kind for kind in KINDS if kind != "node"])
+@pytest.mark.parametrize("kind", cases_of(it for it in KINDS if it != "node"), indirect=True)
 def test_a_name_that_never_existed_gets_no_all_clear(cluster, things, kind):
     answer = ask(cluster.client, f"{kind}:{name_of(kind, 'never')}")
     assert "No record" in said(answer, 1)
@@ -481,7 +507,6 @@ def test_a_replaced_file_names_both_uploads_and_their_sizes(cluster, things, ali
     assert_names(before, "Before that", "alice", first, "7 bytes")
 
 
-@pytest.mark.parametrize("kind", KINDS)
 def test_a_stranger_cannot_tell_a_thing_from_none(things, eve, kind):
     def without_name(prefix, name):
         return reply(eve, prefix + name).replace(name, "NAME")
@@ -523,12 +548,21 @@ def test_a_chain_ends_at_the_first_foreign_job(cluster, bob):
         assert missing(text, "|".join(["confidential", *foreign])), text
 
 
-@pytest.fixture(scope="module")
-def bundle(cluster, things, rollout, leak, gap):
-    path, known = cluster.folder / "case.jsonl", cluster.folder / "known.json"
+def new_bundle(cluster, name):
+    path, known = cluster.folder / f"{name}.jsonl", cluster.folder / f"{name}-known.json"
     save_checkpoint(cluster, known)
     save_bundle(cluster, path)
     return SimpleNamespace(path=path, known=known)
+
+
+@pytest.fixture(scope="module")
+def bundle(cluster, things, rollout, leak, gap):
+    return new_bundle(cluster, "case")
+
+
+@pytest.fixture(scope="module")
+def full_bundle(cluster, further_things, rollout, leak, gap):
+    return new_bundle(cluster, "full")
 
 
 def told_by(path, about, lines=FIRST_LINES):
@@ -537,10 +571,9 @@ def told_by(path, about, lines=FIRST_LINES):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("kind", KINDS)
-def test_a_bundle_knows_each_kind(cluster, things, bundle, kind):
+def test_a_bundle_knows_each_kind(cluster, things, full_bundle, kind):
     for about in (f"{kind}:{things['kept', kind].name}", things["gone", kind].name):
-        assert told_by(bundle.path, about, 1) == recorded(ask(cluster.client, about), 1)
+        assert told_by(full_bundle.path, about, 1) == recorded(ask(cluster.client, about), 1)
 
 
 def test_a_bundle_names_the_same_causes(cluster, bundle, rollout, leak):
@@ -561,8 +594,8 @@ def test_a_bundle_names_the_same_causes(cluster, bundle, rollout, leak):
         "TIEBEAM_DD872D7",
     ),
 )
-def test_the_released_verify_accepts_a_bundle_with_causes(bundle, release):
-    older = daemon_of(release).with_name("tiebeam")
+def test_the_released_verify_accepts_a_bundle_with_causes(full_bundle, release):
+    bundle, older = full_bundle, daemon_of(release).with_name("tiebeam")
     members = [*CAUSE_HEADERS, '"token":"laptop"', '"path":"app/payroll"']
     assert not missing(bundle.path.read_text(), *members)
     report = json.loads(run([older, "verify", bundle.path, "--known", bundle.known, "-j"]).stdout)

@@ -9,12 +9,16 @@ from lab import buckets
 from lab.bmcs import image_bytes
 from lab.cluster import Node, own_address
 from lab.plugins import write_plugin
+from lab.records import wait_for_record
 
-KINDS = (
-    *("path", "node", "user", "group", "token", "permit", "schedule", "template", "plugin", "feed"),
-    *("credential", "profile", "program", "device", "vcenter", "image", "snapshot", "volume"),
-    *("database", "remote_volume", "file", "schema", "setting"),
+# Only a daemon can make these, apart from the group.
+MAIN_KINDS = ("node", "group", "token", "plugin", "image", "snapshot")
+# Each of these also has a row in `daemon/jobs/src/tests/answers/kinds.rs`.
+FURTHER_KINDS = (
+    *("path", "user", "permit", "schedule", "template", "feed", "credential", "profile", "program"),
+    *("device", "vcenter", "volume", "database", "remote_volume", "file", "schema", "setting"),
 )
+KINDS = MAIN_KINDS + FURTHER_KINDS
 SETTINGS = {"kept": "deadline_s", "gone": "commit_wait_ms", "never": "never"}
 
 _ids = itertools.count(5001)
@@ -41,14 +45,12 @@ def name_of(kind, word):
     }.get(kind, name)
 
 
-def make_things(site, alice, bob):
+def make_things(site, alice, bob, kinds, recipes_of):
     """Alice makes two things of each kind, and Bob deletes one. Returns them by word and kind."""
-    site.cluster.user("holder", "exausers")
-    buckets.add_bucket(site.cluster, "models")
     things, deletions = {}, []
     for word in ("kept", "gone"):
-        recipes = _recipes(site, word)
-        for kind in KINDS:
+        recipes = recipes_of(site, word, {kind: name_of(kind, word) for kind in kinds})
+        for kind in kinds:
             (job, deleting_job), key, fields, *deleting_fields = recipes[kind]
             name, reason = name_of(kind, word), f"order {next(_ids)}"
             made = alice.exec(job, key | fields, reason=reason)
@@ -60,21 +62,17 @@ def make_things(site, alice, bob):
     for kind, job, params in reversed(deletions):
         reason = f"cleanup {next(_ids)}"
         things["gone", kind].facts = ("bob", bob.exec(job, params, reason=reason).job_id, reason)
+    wait_for_record(site.cluster, things["gone", kinds[0]].facts[1])
     return things
 
 
-def _recipes(site, word):
+def main_recipes(site, word, name):
     """For each kind: its two jobs, the parameters of both, of the first, and of the second."""
-    cluster, name = site.cluster, {kind: name_of(kind, word) for kind in KINDS}
-    files = {f"{cluster.nodes[0].folder}/etc/{word}.conf": {"text": word}}
+    cluster = site.cluster
+    image = {"component": "psu", "version": "2.0", "fits": {"models": [word], "targets": ["PSU"]}}
+    (site.depot / f"{word}.bin").write_bytes(image_bytes("PSU", word, "none", 2000))
     return {
-        "path": (("config_set", "config_delete"), {"path": name["path"]}, {"value": 1}),
         "node": (("node_suspend", "node_remove"), {"nid": _join(cluster, name["node"])}, {}),
-        "user": (
-            ("user_create", "user_delete"),
-            {"username": name["user"]},
-            {"userid": next(_ids), "group": "exausers"},
-        ),
         "group": (
             ("group_create", "group_delete"),
             {"groupname": name["group"]},
@@ -84,6 +82,35 @@ def _recipes(site, word):
             ("token_create", "token_revoke"),
             {"username": "holder", "name": f"{word}-token"},
             {},
+        ),
+        "plugin": (
+            ("plugin_add", "plugin_remove"),
+            {},
+            {"file": upload_plugin(cluster, name["plugin"], "1", "true")},
+            {"plugin_name": name["plugin"]},
+        ),
+        "image": (
+            ("firmware_image_load", "firmware_image_delete"),
+            {"image": name["image"]},
+            {"from": f"{word}.bin", "fields": image},
+        ),
+        "snapshot": (
+            ("firmware_snapshot_create", "firmware_snapshot_delete"),
+            {"name": name["snapshot"]},
+            {"devices": site.machine().name},
+        ),
+    }
+
+
+def further_recipes(site, word, name):
+    cluster = site.cluster
+    files = {f"{cluster.nodes[0].folder}/etc/{word}.conf": {"text": word}}
+    return {
+        "path": (("config_set", "config_delete"), {"path": name["path"]}, {"value": 1}),
+        "user": (
+            ("user_create", "user_delete"),
+            {"username": name["user"]},
+            {"userid": next(_ids), "group": "exausers"},
         ),
         "permit": (
             ("permit_issue", "permit_revoke"),
@@ -100,12 +127,6 @@ def _recipes(site, word):
             {"name": name["template"]},
             {"files": files, "nodes": [11]},
         ),
-        "plugin": (
-            ("plugin_add", "plugin_remove"),
-            {},
-            {"file": upload_plugin(cluster, name["plugin"], "1", "true")},
-            {"plugin_name": name["plugin"]},
-        ),
         "feed": (
             ("feed_set", "feed_remove"),
             {"name": name["feed"]},
@@ -117,8 +138,6 @@ def _recipes(site, word):
 def _recipes_for_machines_and_data(site, word, name):
     volume = {"type": "data", "disk": "disk1", "size": "512 MiB", "redundancy": 1, "nodes": [11]}
     database = {"mem_size": "64 MiB", "nodes": [11], "num_active_nodes": 1, "auto_start": False}
-    image = {"component": "psu", "version": "2.0", "fits": {"models": [word], "targets": ["PSU"]}}
-    (site.depot / f"{word}.bin").write_bytes(image_bytes("PSU", word, "none", 2000))
     define = ("device_define", "device_undefine")
     return {
         "credential": (
@@ -141,16 +160,6 @@ def _recipes_for_machines_and_data(site, word, name):
             ("vcenter_set", "vcenter_remove"),
             {"name": name["vcenter"]},
             {"address": own_address(), "credential": "bmc"},
-        ),
-        "image": (
-            ("firmware_image_load", "firmware_image_delete"),
-            {"image": name["image"]},
-            {"from": f"{word}.bin", "fields": image},
-        ),
-        "snapshot": (
-            ("firmware_snapshot_create", "firmware_snapshot_delete"),
-            {"name": name["snapshot"]},
-            {"devices": site.machine().name},
         ),
         "volume": (
             ("st_volume_create", "st_volume_delete"),

@@ -3,6 +3,7 @@
 
 mod environment;
 mod jobs;
+mod kinds;
 mod seeded;
 mod site;
 
