@@ -46,13 +46,16 @@ def disk_bytes(path):
     return 512 * sum(blocks.values())
 
 
-def files_with(node, word):
-    found = []
+def contents_of(node):
+    """Each file of a node, with its bytes. Files may vanish meanwhile."""
     for folder, _, names in os.walk(node.folder):
         for file in (Path(folder, name) for name in names):
             try:
-                if file.is_file() and word.encode() in file.read_bytes():
-                    found.append(file)
+                if file.is_file():
+                    yield file, file.read_bytes()
             except FileNotFoundError:
                 continue
-    return found
+
+
+def files_with(node, word):
+    return [file for file, content in contents_of(node) if word.encode() in content]

@@ -4,6 +4,7 @@ import base64
 import contextlib
 import http.client
 import json
+import os
 import ssl
 import xmlrpc.client
 
@@ -14,7 +15,7 @@ from as_code.pipeline import RARELY, token_environment
 from lab.approvals import Rule, asked_in, call_as_root, grant, in_hours, request
 from lab.buckets import session
 from lab.cluster import PATIENCE, own_address, wait_for
-from lab.folders import files_with
+from lab.folders import contents_of
 from lab.neighbour import certificate
 from lab.plugins import install, open_cluster
 from lab.records import wait_for_record
@@ -96,7 +97,9 @@ def cluster(tmp_path_factory):
     with open_cluster(tmp_path_factory.mktemp("c")) as cluster:
         cluster.bearer = {"Authorization": f"Bearer {cluster.client.login().token}"}
         cluster.shell = Shell(token_environment(cluster))
+        cluster.forbidden = {}
         yield cluster
+        assert_no_leak(cluster)
 
 
 class Case:
@@ -127,14 +130,14 @@ class Case:
         return self.cluster.client.config_get(self.path)
 
     def assert_refused(self, said):
-        assert_nowhere(self.cluster, self.word)
+        forbid(self.cluster, self.word)
         assert REFUSAL in said and self.key in said and self.word not in said
         assert "--secret" in said and "--plain" in said or "`secret: false`" in said
         assert self.stored() == {"host": "db1"}
 
     def assert_encrypted(self):
         assert revealed(self.cluster, self.key) == self.word
-        assert_nowhere(self.cluster, self.word)
+        forbid(self.cluster, self.word)
 
 
 @pytest.fixture
@@ -142,15 +145,33 @@ def case(cluster, tmp_path):
     return Case(cluster, tmp_path, new_path())
 
 
-def assert_nowhere(cluster, word):
+def forbid(cluster, word):
+    """The word must never be in the history or in a node's files.
+
+    A search is costly, and logs and history only grow. So one search after the last test serves
+    for all words. A test whose word could be in a short-lived file calls `assert_no_leak` itself.
+    """
+    cluster.forbidden[word] = os.environ["PYTEST_CURRENT_TEST"]
+
+
+def assert_no_leak(cluster):
     """Waits until all nodes have a later record. Only an export reads the compressed history."""
     witness = new_password()
     job = wait_for_record(cluster, cluster.client.config_set("app/witness", witness).job_id)
     folders = [node.data / "jobs" for node in cluster.nodes]
     wait_for("its job files", lambda: all(any(it.rglob(f"{job}.yaml")) for it in folders))
-    exported = cluster.shell("history export")
-    assert witness in exported and word not in exported
-    assert not [file for node in cluster.nodes for file in files_with(node, word)]
+    places = {"the export": cluster.shell("history export").encode()}
+    assert witness.encode() in places["the export"]
+    for node in cluster.nodes:
+        # Most of a preallocated log is zeros.
+        places |= {file: content.rstrip(b"\0") for file, content in contents_of(node)}
+    leaks = [
+        f"{place} has the word of {test}"
+        for word, test in cluster.forbidden.items()
+        for place, content in places.items()
+        if word.encode() in content
+    ]
+    assert not leaks, "\n".join(leaks)
 
 
 def refusal(call, *arguments, **options):
@@ -195,7 +216,7 @@ def test_the_route_for_values_takes_no_write(cluster, case):
         for method in ("PUT", "POST", "PATCH"):
             answer = web.request(method, url, json=case.word, headers=cluster.bearer)
             assert answer.status_code in (404, 405) and case.word not in answer.text
-    assert_nowhere(cluster, case.word)
+    forbid(cluster, case.word)
 
 
 def test_a_websocket_refuses_it(cluster, case):
@@ -237,7 +258,7 @@ def test_pythons_methods_refuse_it(cluster, case):
 
 
 def test_a_request_for_an_approval_needs_the_answer_and_then_one_approval(cluster, case):
-    rule = Rule(cluster).turn_on(free_paths=["app/witness"])
+    rule = Rule(cluster).turn_on()
     try:
         for line in ("plan config set PATH/password WORD", f"{IMPORT} --yes"):
             case.assert_refused(case.run(line, status=2))
@@ -257,9 +278,11 @@ def test_a_plug_ins_merge_fails_until_its_path_is_marked(cluster, tmp_path):
     ended = cluster.exec("mint_go")
     assert ended.name == "FAILED"
     case.assert_refused(ended.description)
+    assert_no_leak(cluster)
     cluster.output("config_schema_set", path=case.path, secrets=[case.key])
     cluster.output("mint_go")
     case.assert_encrypted()
+    assert_no_leak(cluster)
 
 
 def test_a_denied_call_is_audited_without_its_value(cluster, case):
@@ -267,7 +290,8 @@ def test_a_denied_call_is_audited_without_its_value(cluster, case):
     with team.client() as client, pytest.raises(tiebeam.Forbidden):
         client.config_set(case.key, case.word)
     wait_for("the denial", lambda: case.key in str(list(cluster.client.history(user=team.name))))
-    assert_nowhere(cluster, case.word)
+    forbid(cluster, case.word)
+    assert_no_leak(cluster)
 
 
 BMC = {"bmc": {"kind": "redfish", "address": "HOST", "authority": "PEM"}}
@@ -290,7 +314,7 @@ def test_a_private_key_beside_a_certificate_is_refused(cluster, tmp_path, name):
     text = json.dumps(params).replace("HOST", host).replace("PEM", json.dumps(public + key)[1:-1])
     said = told(refusal(cluster.client.exec, job, json.loads(text), dry_run=True))
     assert "private key" in said and key.splitlines()[2] not in said
-    assert_nowhere(cluster, key.splitlines()[2])
+    forbid(cluster, key.splitlines()[2])
 
 
 def test_a_stored_plan_and_schedule_fail_without_a_new_copy(cluster, case):
@@ -339,7 +363,7 @@ def test_a_dry_run_with_secret_changes_and_records_nothing(cluster, case):
     for line in ("set PATH/password WORD", "import values.json --path PATH"):
         assert "sha256:" in case.run(f"config {line} --secret --dry-run")
     assert revision(cluster) == case.before
-    assert_nowhere(cluster, case.word)
+    forbid(cluster, case.word)
 
 
 def test_yes_does_not_answer_the_question_of_a_terminal(case):
@@ -392,6 +416,7 @@ def test_a_schedule_keeps_an_answered_secret_encrypted(cluster, case):
     finally:
         cluster.output("schedule_remove", name="answered")
     case.assert_encrypted()
+    assert_no_leak(cluster)
 
 
 def test_a_harmless_token_costs_one_answer_and_only_the_right_to_write(cluster):
@@ -420,7 +445,7 @@ def test_plain_is_refused_at_a_secrets_path(cluster, case, has_value):
         cluster.client.config_delete(case.key)
     for line in ("PATH/password WORD --plain", "PATH '{password: WORD}' --plain=PATH"):
         assert f"{case.key} is a secret" in case.run(f"config set {line}", status=2)
-    assert_nowhere(cluster, case.word)
+    forbid(cluster, case.word)
 
 
 def test_a_holder_needs_the_right_to_mark_only_for_a_new_mark(cluster):
@@ -436,7 +461,7 @@ def test_a_holder_needs_the_right_to_mark_only_for_a_new_mark(cluster):
         cluster.output("permit_revoke", permit=permit["permit"])
         client.config_set(key, word, secret=True)
     assert revealed(cluster, key) == word
-    assert_nowhere(cluster, word)
+    forbid(cluster, word)
 
 
 def store_in_clear(case):
