@@ -280,7 +280,7 @@ def test_by_a_firmware_plan_for_other_devices(tmp_path):
 
 
 def test_an_approved_runbook_runs_and_frees_nothing_else(tmp_path):
-    with open_web(tmp_path, 1) as web:
+    with open_web(tmp_path, 1, with_pip=False) as web:
         rule, admin = Rule(web.cluster).turn_on(), web.cluster.client
         [steps] = admin.exec("permit_list").output
         rule.run("permit_issue", to="webrun", may=steps["may"], devices=HOSTS, free=True)

@@ -1,8 +1,10 @@
 """The example runbook, installed by the manual's commands, with two servers behind OpenSSH."""
 
 import contextlib
+import importlib.util
 import os
 import re
+import shlex
 import shutil
 
 from .cluster import PATIENCE, program, wait_for
@@ -12,6 +14,9 @@ from .sshd import open_sshd, write_script
 
 CHECKOUT = EXAMPLES.parents[1]
 HOSTS = ["web1", "web2"]
+PIP = "pip install --target web ./client/python"
+# The client, and what its synchronous calls import.
+PACKAGES = ["tiebeam", "httpx", "httpcore", "h11", "idna", "certifi"]
 STEP = """cd "${0%/*}/state"
 echo "$*" >>steps
 while [ -e "hold $*" ]; do sleep 0.1; done
@@ -21,7 +26,7 @@ while [ -e "hold $*" ]; do sleep 0.1; done
 class Web:
     """A step is named by its arguments, such as `web1 upgrade 2.10`."""
 
-    def __init__(self, cluster, sshd):
+    def __init__(self, cluster, sshd, with_pip):
         self.cluster = cluster
         self.script, self.state = sshd.programs / "step", sshd.programs / "state"
         write_script(self.script, STEP)
@@ -34,7 +39,7 @@ class Web:
         for name in "drain", "verify", "downgrade", "enable":
             self.define(name)
         self.define("upgrade", "{param:version}", params=[{"name": "version"}])
-        self._install()
+        self._install(with_pip)
         self.ann, self.kim = cluster.user("ann", "webops"), cluster.user("kim", "webops")
 
     def define(self, name, *arguments, **fields):
@@ -42,13 +47,17 @@ class Web:
         fields |= {"on": "device", "acts": True, "argv": argv}
         self.cluster.output("device_define", {"what": "program", "name": name, "as": fields})
 
-    def _install(self):
+    def _install(self, with_pip):
         cluster = self.cluster
         manual = (CHECKOUT / "daemon/docs/runbooks.md").read_text()
         block = re.search(r"# Install the example.*?```sh\n(.*?)```", manual, re.S)[1]
         urls = ", ".join(node.url for node in cluster.nodes)
         block, replaced = re.subn(r"\[https://.*?\]", f"[{urls}]", block)
         assert replaced == 1
+        if not with_pip:
+            assert PIP in block
+            folders = [os.path.dirname(importlib.util.find_spec(it).origin) for it in PACKAGES]
+            block = block.replace(PIP, shlex.join(["cp", "-r", *folders, "web"]))
         for name in "etc", "client":
             (cluster.folder / name).symlink_to(CHECKOUT / name)
         shutil.copy(cluster.ca_file, cluster.folder)
@@ -108,6 +117,7 @@ class Web:
 
 
 @contextlib.contextmanager
-def open_web(folder, size):
+def open_web(folder, size, with_pip=True):
+    """Without pip, which takes seconds, the plug-in gets copies of the tests' own packages."""
     with open_cluster(folder, size) as cluster, open_sshd(folder) as sshd:
-        yield Web(cluster, sshd)
+        yield Web(cluster, sshd, with_pip)
