@@ -61,15 +61,16 @@ class Examples:
     def __init__(self, cluster, coverage=None, observe=lambda: None):
         self.cluster, self.client = cluster, cluster.client
         self.coverage, self.observe = coverage, observe
-        self.reason, self._overrides = None, {}
+        self.reason, self._overrides, self._examples = None, {}, {}
 
     def override(self, *jobs, **params):
         """Replaces parameters in the examples of these jobs."""
         self._overrides |= dict.fromkeys(jobs, params)
 
     def params(self, job):
-        example = next(iter(self.client.call("job_desc", [job])[1][EXAMPLES]), {})
-        return example | self._overrides.get(job, {})
+        if job not in self._examples:
+            self._examples[job] = self.client.call("job_desc", [job])[1][EXAMPLES]
+        return copy.deepcopy(next(iter(self._examples[job]), {})) | self._overrides.get(job, {})
 
     def run(self, job, /, **more):
         """Runs the example without a plan, to prepare another."""
@@ -147,7 +148,8 @@ class Examples:
         return {each["node"] for each in commands if each["name"] != "config_change"}
 
     def _state(self):
-        return self.client.config_get(""), self.observe()
+        # A record of each look would have the whole configuration, on every node.
+        return self.client.config_get("", volatile=True), self.observe()
 
     def _plan(self, job):
         before = self._state()
