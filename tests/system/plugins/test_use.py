@@ -18,7 +18,9 @@ from lab.cluster import PASSWORD, need, wait_for
 from lab.plugins import EXAMPLES, allow_plugins, install, write_plugin
 
 
-@pytest.mark.parametrize(("name", "language"), [("wiki", "sh"), ("blog", "python")])
+@pytest.mark.parametrize(
+    ("name", "language"), [("wiki", "sh"), pytest.param("blog", "python", marks=pytest.mark.long)]
+)
 def test_five_commands_lead_to_a_run_on_three_nodes(cluster, tmp_path, monkeypatch, name, language):
     monkeypatch.chdir(tmp_path)
     printed = []
@@ -50,6 +52,7 @@ def test_a_stock_xmlrpc_client_finds_and_runs_the_job(cluster):
     assert sizes == [["/etc"]] * 3
 
 
+@pytest.mark.long
 def test_the_console_has_a_form(cluster):
     cluster.cli("plugin", "add", EXAMPLES / "disk")
     with launcher() as launch:
