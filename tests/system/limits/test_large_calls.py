@@ -13,30 +13,32 @@ MIB = 1 << 20
 SLOW = 300
 
 
-def hosts(count, mark):
-    return {
-        f"host{host}": {f"opt{key}": f"{mark} {host} {key}".ljust(32, ".") for key in range(20)}
-        for host in range(count)
-    }
+# The limit counts bytes, while the CPU time grows with the number of values.
+@pytest.mark.parametrize(
+    ("count", "width"), [(27, 2000), pytest.param(4700, 32, marks=pytest.mark.long)]
+)
+def test_an_export_is_imported_applied_and_undone(make_cluster, tmp_path, count, width):
+    def hosts(mark):
+        return {
+            f"host{at}": {f"opt{key}": f"{mark} {at} {key}".ljust(width, ".") for key in range(20)}
+            for at in range(count)
+        }
 
-
-@pytest.mark.parametrize("count", [1500, pytest.param(4700, marks=pytest.mark.long)])
-def test_an_export_is_imported_applied_and_undone(make_cluster, tmp_path, count):
     source, target = make_cluster(), make_cluster()
-    values, file = hosts(count, "new"), tmp_path / "export.yaml"
+    values, file = hosts("new"), tmp_path / "export.yaml"
     assert len(json.dumps(values, separators=(",", ":"))) > MIB
     source.client.config_set("app/hosts", values, timeout=SLOW)
-    target.client.config_set("app/hosts", hosts(count, "old"), timeout=SLOW)
+    target.client.config_set("app/hosts", hosts("old"), timeout=SLOW)
 
     file.write_text(source.cli("config", "export", "app").stdout)
     target.cli("config", "import", file, "--path", "app", "--yes", limit=SLOW)
     assert target.client.config_get("app/hosts") == values
     target.cli("config", "undo", "last", "--yes", limit=SLOW)
-    assert target.client.config_get("app/hosts") == hosts(count, "old")
+    assert target.client.config_get("app/hosts") == hosts("old")
 
     file.write_text(source.cli("cluster", "export").stdout)
     assert not source.cli("cluster", "diff", file, limit=SLOW).stdout
-    source.client.config_set("app/hosts", hosts(count, "odd"), timeout=SLOW)
+    source.client.config_set("app/hosts", hosts("odd"), timeout=SLOW)
     source.cli("cluster", "apply", file, "--yes", limit=SLOW)
     assert source.client.config_get("app/hosts") == values
 
