@@ -25,7 +25,9 @@ _numbers = itertools.count(1)
 
 @pytest.fixture(scope="module")
 def cluster(make_module_cluster):
-    return make_module_cluster(3, settings=QUICK_ELECTIONS)
+    cluster = make_module_cluster(3, settings=QUICK_ELECTIONS)
+    issue_permits(cluster)
+    return cluster
 
 
 def test_a_change_takes_one_entry(make_cluster):
@@ -47,8 +49,11 @@ def test_a_change_takes_one_entry(make_cluster):
     assert used <= 2.1 * len(revisions)
 
 
-@pytest.mark.parametrize("kills", [1, pytest.param(20, marks=pytest.mark.long)])
-def test_a_counter_loses_no_step_when_masters_die(cluster, kills):
+# Each step costs a round of calls from every client, because all but one meet a conflict.
+@pytest.mark.parametrize(
+    ("kills", "clients"), [(1, 4), pytest.param(20, CLIENTS, marks=pytest.mark.long)]
+)
+def test_a_counter_loses_no_step_when_masters_die(cluster, kills, clients):
     path, steps, conflicts, stop = f"app/counter{kills}", [], [], threading.Event()
     cluster.client.config_set(path, 0)
 
@@ -66,8 +71,8 @@ def test_a_counter_loses_no_step_when_masters_die(cluster, kills):
         goal = len(steps) + 10
         wait_for("more steps", lambda: len(steps) >= goal or any(one.done() for one in counters))
 
-    with ThreadPoolExecutor(CLIENTS) as pool:
-        counters = [pool.submit(count, cluster.connect()) for _ in range(CLIENTS)]
+    with ThreadPoolExecutor(clients) as pool:
+        counters = [pool.submit(count, cluster.connect()) for _ in range(clients)]
         try:
             wait_for_steps()
             for _ in range(kills):
@@ -193,17 +198,16 @@ def test_changes_have_their_true_old_values_when_masters_die(cluster, kills):
 
 
 @pytest.mark.parametrize("user", ["admin", "bob"])
-def test_overwrites_are_planned_while_an_earlier_one_awaits_its_majority(make_cluster, user):
-    cluster = make_cluster(3)
-    issue_permits(cluster)
+def test_overwrites_are_planned_while_an_earlier_one_awaits_its_majority(cluster, user):
     cluster.client.config_set("app/web/port", 0)
     clients = [cluster.connect(user) for _ in range(4)]
-    for client in clients:
-        client.config_get("app/web/port")
-    master = cluster.master()
-    followers = [node for node in cluster.nodes if node is not master]
 
     def count_planned_early():
+        # On a busy machine, the pause of an earlier attempt may have caused an election.
+        master = cluster.master()
+        followers = [node for node in cluster.nodes if node is not master]
+        for client in clients:
+            client.config_get("app/web/port")
         with ThreadPoolExecutor(len(clients)) as pool:
             for node in followers:
                 node.pause()
