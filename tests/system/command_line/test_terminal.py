@@ -1,6 +1,7 @@
-"""The demo on a terminal: lists in a narrow window, times, names, and the Tab key."""
+"""The command line on a terminal: lists in a narrow window, times, names, and the Tab key."""
 
 import contextlib
+import functools
 import json
 import os
 import pty
@@ -12,9 +13,11 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from lab.cluster import PATIENCE, lacking, need, wait_for
+from lab.cluster import PATIENCE, need, program, wait_for
+from lab.databases import open_site
 from lab.demo import open_demo
 from lab.neighbour import printed_by
+from lab.pages import Terminal
 
 SET_UP = [
     "token_create name: deployment-pipeline ttl_s: 86400",
@@ -34,6 +37,36 @@ SHELLS = {
 }
 
 
+def terminal_of(cluster, folder):
+    variables = {"PATH": f"{program('tiebeam').parent}:/usr/bin:/bin", "TERM": "dumb"}
+    # The option `--url` takes only one address.
+    variables["TIEBEAM_URL"] = cluster.nodes[0].url
+    return Terminal(folder, cluster.cli_environment() | variables)
+
+
+@pytest.fixture(scope="module")
+def terminal(make_module_cluster, tmp_path_factory):
+    """Its cluster has three nodes and a template, and costs much less than the demo."""
+    folder = tmp_path_factory.mktemp("terminal")
+    cluster = make_module_cluster(3, settings={"files.allow": folder})
+    files = {f"{folder}/motd-{{node}}": {"text": "This is {{ node.name }}.\n"}}
+    cluster.output("template_set", name="motd", files=files)
+    (folder / "dev.log").touch()
+    terminal = terminal_of(cluster, folder)
+    for line in SET_UP:
+        piped(terminal, line)
+    return terminal
+
+
+@pytest.fixture(scope="module")
+def shop(tmp_path_factory):
+    """A terminal whose cluster has one node, with the database `shop`."""
+    folder = tmp_path_factory.mktemp("shop")
+    with open_site(folder, size=1) as site:
+        site.create_empty("shop", redundancy=1)
+        yield terminal_of(site.cluster, folder)
+
+
 @pytest.fixture(scope="module")
 def demo(tmp_path_factory):
     with open_demo(tmp_path_factory.mktemp("demo")) as demo:
@@ -42,12 +75,12 @@ def demo(tmp_path_factory):
         yield demo
 
 
-def piped(demo, line):
-    return printed_by("sh", "-c", f"tiebeam {line}", env=demo.environment)
+def piped(terminal, line):
+    return printed_by("sh", "-c", f"tiebeam {line}", env=terminal.environment)
 
 
-def seen(demo, line, columns=200, status=0, zone="UTC"):
-    ended, printed = demo.run(f"stty cols {columns}; TZ={zone} tiebeam {line}")
+def seen(terminal, line, columns=200, status=0, zone="UTC"):
+    ended, printed = terminal.run(f"stty cols {columns}; TZ={zone} tiebeam {line}")
     assert status in (ended, None), printed
     return printed
 
@@ -84,71 +117,53 @@ def test_only_a_table_that_does_not_fit_becomes_blocks(demo):
     assert len(seen(demo, "template list", 300).splitlines()) == 2
 
 
-def test_times_are_local_on_a_terminal_and_exact_in_a_pipe(demo):
-    (token,) = json.loads(piped(demo, "token list -j"))
+def test_times_are_local_on_a_terminal_and_exact_in_a_pipe(terminal):
+    (token,) = json.loads(piped(terminal, "token list -j"))
     local = datetime.fromisoformat(token["expires"]) + timedelta(hours=9)
-    assert f"{local:%Y-%m-%d %H:%M:%S} " in seen(demo, "token list", zone="JST-9")
-    assert not re.search(r"\.\d{6}Z", seen(demo, "template list"))
+    assert f"{local:%Y-%m-%d %H:%M:%S} " in seen(terminal, "token list", zone="JST-9")
+    assert not re.search(r"\.\d{6}Z", seen(terminal, "template list"))
     for form in ["yaml", "json", "csv"]:
-        assert token["expires"] in seen(demo, f"token list -o {form}", zone="JST-9")
-    assert token["expires"] in piped(demo, "token list")
-    assert token["expires"] in piped(demo, "token list -o table")
+        assert token["expires"] in seen(terminal, f"token list -o {form}", zone="JST-9")
+    assert token["expires"] in piped(terminal, "token list")
+    assert token["expires"] in piped(terminal, "token list -o table")
 
 
-def test_a_stored_time_is_shown_as_it_was_set(demo):
+def test_a_stored_time_is_shown_as_it_was_set(terminal):
     time = "2026-01-02T03:04:05.678901Z"
-    piped(demo, f"""config set app/times '[{{name: a, at: "{time}"}}]'""")
-    assert time in seen(demo, "config get app/times", zone="JST-9")
+    piped(terminal, f"""config set app/times '[{{name: a, at: "{time}"}}]'""")
+    assert time in seen(terminal, "config get app/times", zone="JST-9")
 
 
-def test_a_patch_is_a_diff_on_a_terminal(demo):
-    printed = seen(demo, "user modify username: alice login_enabled: false")
+def test_a_patch_is_a_diff_on_a_terminal(terminal):
+    printed = seen(terminal, "user modify username: alice login_enabled: false")
     assert re.search(r"users/alice/login_enabled.*true.*false", printed, re.S), printed
     assert "op:" not in printed
-    assert "op: replace" in piped(demo, "user modify username: alice login_enabled: true")
+    assert "op: replace" in piped(terminal, "user modify username: alice login_enabled: true")
 
 
-def test_a_rollout_names_its_nodes(demo):
-    printed = seen(demo, "template apply name: motd")
+def test_a_rollout_names_its_nodes(terminal):
+    printed = seen(terminal, "template apply name: motd")
     assert re.findall(r"^ *(n?1[123]) ", printed, re.M) == ["n11", "n12", "n13"], printed
-    assert piped(demo, "template apply -o name name: motd").split() == ["11", "12", "13"]
+    assert piped(terminal, "template apply -o name name: motd").split() == ["11", "12", "13"]
 
 
 @pytest.mark.parametrize(
     ("line", "status"), [("config get app/none", 1), ("user_info username: [", 2)]
 )
-def test_an_error_has_no_line_with_its_name(demo, line, status):
-    assert not re.search(r"^ *name ", seen(demo, line, status=status), re.M)
-
-
-def test_show_lists_the_children_of_any_job(demo):
-    need_database(demo)
-    parent = piped(demo, "history --name db_create -o name").split()[0]
-    assert re.search(r"^ +1\d\.\d+ db_set .*ok", seen(demo, f"show {parent}"), re.M)
-
-
-def need_database(demo):
-    if "shop" not in piped(demo, "databases"):
-        lacking("PostgreSQL")
-
-
-def test_a_stopped_database_is_called_stopped(demo):
-    need_database(demo)
-    piped(demo, "db_stop db_name: shop")
-    wait_for("the state that scripts know", lambda: "\tsetup\t" in piped(demo, "databases"))
-    assert re.search(r"shop +stopped", seen(demo, "databases"))
+def test_an_error_has_no_line_with_its_name(terminal, line, status):
+    assert not re.search(r"^ *name ", seen(terminal, line, status=status), re.M)
 
 
 @contextlib.contextmanager
-def keyboard_of(demo, name):
+def keyboard_of(terminal, name):
     """An interactive shell with its line editor, which splits and quotes words in its own way."""
     options, load = SHELLS[name]
-    keys, terminal = pty.openpty()
-    termios.tcsetwinsize(terminal, (50, 500))
-    streams = dict.fromkeys(["stdin", "stdout", "stderr"], terminal)
+    keys, screen = pty.openpty()
+    termios.tcsetwinsize(screen, (50, 500))
+    streams = dict.fromkeys(["stdin", "stdout", "stderr"], screen)
     argv = [need("setsid"), "--ctty", need(name), *options, "-i"]
-    shell = subprocess.Popen(argv, env=demo.environment, cwd=demo.folder, **streams)
-    os.close(terminal)
+    shell = subprocess.Popen(argv, env=terminal.environment, cwd=terminal.folder, **streams)
+    os.close(screen)
 
     def enter(typed):
         os.write(keys, f"{typed}\r".encode())
@@ -168,56 +183,84 @@ def keyboard_of(demo, name):
         os.close(keys)
 
 
-@pytest.fixture(scope="module", params=SHELLS)
-def tab(demo, request):
-    with keyboard_of(demo, request.param) as tab:
-        yield tab
+@pytest.fixture(scope="module")
+def tab(terminal):
+    """`tab(shell, line)` returns the completed words. A shell starts at its first use."""
+    with contextlib.ExitStack() as stack:
+        keyboard = functools.cache(lambda shell: stack.enter_context(keyboard_of(terminal, shell)))
+        yield lambda shell, line: keyboard(shell)(line)
 
 
-@pytest.mark.parametrize(
-    ("line", "word"),
-    [
-        ("user_cr", "user_create"),
-        ("plan config_me", "config_merge"),
-        ("exec user_cr", "user_create"),
-        ("user cr", "create"),
-        ("user create usern", "username:"),
-        ("user_info username: al", "alice"),
-        ("user info al", "alice"),
-        ("schedule_pause name: y", "yearly-inventory"),
-        ("user_modify username: alice login_enabled: f", "false"),
-        ("device_power to: cy", "cycle"),
-        ("config get app/tab/", "app/tab/port"),
-        ("config get app/ta\t", "app/tab/port"),
-        # A name that would need quotes is not offered.
-        ("config get app/odd/t", "app/odd/t"),
-        ("config_get path: app/tab/p", "app/tab/port"),
-        ("--url {TIEBEAM_URL} user_cr", "user_create"),
-        ("--url={TIEBEAM_URL} user_info username: al", "alice"),
-        ("whoa", "whoami"),
-        ("config bla", "blame"),
-        ("history --outc", "--outcome"),
-        ("config import dev.l", "dev.log"),
-    ],
-)
-def test_tab_completes(demo, tab, line, word):
-    line = line.format(**demo.environment)
-    assert tab(line) == [*line.split()[:-1], word]
+# These depend on how a shell splits words, and on each branch of its script.
+SCRIPT_CASES = [
+    ("schedule_pause name: ", "yearly-inventory"),
+    ("config get app/ta\t", "app/tab/port"),
+    ("--url={TIEBEAM_URL} user_info username: al", "alice"),
+    ("whoa", "whoami"),
+    ("config import dev.l", "dev.log"),
+]
+# The program finds these words in the same way for every shell.
+PROGRAM_CASES = [
+    ("user_cr", "user_create"),
+    ("plan config_me", "config_merge"),
+    ("exec user_cr", "user_create"),
+    ("user cr", "create"),
+    ("user create usern", "username:"),
+    ("user_info username: al", "alice"),
+    ("user info al", "alice"),
+    ("schedule_pause name: y", "yearly-inventory"),
+    ("user_modify username: alice login_enabled: f", "false"),
+    ("device_power to: cy", "cycle"),
+    ("config get app/tab/", "app/tab/port"),
+    # A name that would need quotes is not offered.
+    ("config get app/odd/t", "app/odd/t"),
+    ("config_get path: app/tab/p", "app/tab/port"),
+    ("--url {TIEBEAM_URL} user_cr", "user_create"),
+    ("config bla", "blame"),
+    ("history --outc", "--outcome"),
+]
+BASH_IN_THE_CORE = ["bash", *(pytest.param(it, marks=pytest.mark.long) for it in ("zsh", "fish"))]
 
 
-def test_tab_completes_a_database(demo, tab):
-    need_database(demo)
-    assert tab("db_info db_name: ") == ["db_info", "db_name:", "shop"]
+def assert_completes(terminal, tab, shell, line, word):
+    line = line.format(**terminal.environment)
+    assert tab(shell, line) == [*line.split(" ")[:-1], word]
 
 
-@pytest.mark.parametrize(
-    "tab", ["bash", "zsh", pytest.param("fish", marks=pytest.mark.long)], indirect=True
-)
-def test_tab_asks_the_cluster_that_the_line_names(tab):
-    assert tab("--socket ./none user_info username: al")[-1] == "al"
-    assert tab("--socket ./none whoa")[-1] == "whoami"
+@pytest.mark.parametrize(("line", "word"), SCRIPT_CASES)
+@pytest.mark.parametrize("shell", SHELLS)
+def test_each_shell_completes(terminal, tab, shell, line, word):
+    assert_completes(terminal, tab, shell, line, word)
 
 
-def test_bash_adds_the_space_after_a_colon(demo):
-    with keyboard_of(demo, "bash") as tab:
-        assert tab("schedule_pause name:") == ["schedule_pause", "name:", "yearly-inventory"]
+@pytest.mark.parametrize(("line", "word"), PROGRAM_CASES)
+@pytest.mark.parametrize("shell", BASH_IN_THE_CORE)
+def test_tab_completes(terminal, tab, shell, line, word):
+    assert_completes(terminal, tab, shell, line, word)
+
+
+@pytest.mark.parametrize("shell", ["bash", "zsh", pytest.param("fish", marks=pytest.mark.long)])
+def test_tab_asks_the_cluster_that_the_line_names(tab, shell):
+    assert tab(shell, "--socket ./none user_info username: al")[-1] == "al"
+    assert tab(shell, "--socket ./none whoa")[-1] == "whoami"
+
+
+def test_bash_adds_the_space_after_a_colon(tab):
+    assert tab("bash", "schedule_pause name:") == ["schedule_pause", "name:", "yearly-inventory"]
+
+
+def test_show_lists_the_children_of_any_job(shop):
+    parent = piped(shop, "history --name db_create -o name").split()[0]
+    assert re.search(r"^ +1\d\.\d+ db_set .*ok", seen(shop, f"show {parent}"), re.M)
+
+
+def test_a_stopped_database_is_called_stopped(shop):
+    piped(shop, "db_stop db_name: shop")
+    wait_for("the state that scripts know", lambda: "\tsetup\t" in piped(shop, "databases"))
+    assert re.search(r"shop +stopped", seen(shop, "databases"))
+
+
+@pytest.mark.parametrize("shell", BASH_IN_THE_CORE)
+def test_tab_completes_a_database(shop, shell):
+    with keyboard_of(shop, shell) as tab:
+        assert tab("db_info db_name: ") == ["db_info", "db_name:", "shop"]
