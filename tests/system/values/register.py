@@ -5,17 +5,15 @@ no value is written twice. So only one order can be right, and the check compare
 """
 
 import bisect
-import contextlib
 import http.client
 import itertools
 import json
 import math
 import time
+from collections import defaultdict
 from dataclasses import dataclass, replace
 
 from tiebeam import JobResult
-
-from lab.watchers import Watcher
 
 
 @dataclass
@@ -65,22 +63,32 @@ class Register:
         self.calls = []
         self.answers = []
         self._values = itertools.count()
+        self._idle_lines = defaultdict(list)
+
+    def _post(self, node, body):
+        """The body of a 200, or None. It reuses connections, because handshakes are costly."""
+        idle = self._idle_lines[node]
+        try:
+            line = idle.pop()
+        except IndexError:
+            line = self.service.connect(node)
+        try:
+            line.http.request("POST", "/", body, line.headers)
+            answer = line.http.getresponse()
+            content = answer.read()
+        except (OSError, http.client.HTTPException):
+            line.http.close()
+            return None
+        idle.append(line)
+        return content if answer.status == 200 else None
 
     def _results(self, node, method, params_of_each):
         """Sends one batch. Returns the results that came, by the position of their call."""
         call = {"jsonrpc": "2.0", "method": method}
         calls = [call | {"id": at, "params": params} for at, params in enumerate(params_of_each)]
-        line = Watcher(self.service, node)
-        with contextlib.closing(line.http), contextlib.suppress(OSError, http.client.HTTPException):
-            line.http.request(
-                "POST", "/", json.dumps(calls if calls[1:] else calls[0]), line.headers
-            )
-            answer = line.http.getresponse()
-            if answer.status == 200:
-                body = json.load(answer)
-                replies = body if isinstance(body, list) else [body]
-                return {reply["id"]: reply["result"] for reply in replies if "result" in reply}
-        return {}
+        body = json.loads(self._post(node, json.dumps(calls if calls[1:] else calls[0])) or "[]")
+        replies = body if isinstance(body, list) else [body]
+        return {reply["id"]: reply["result"] for reply in replies if "result" in reply}
 
     def write(self, node, count=1):
         """Makes `count` writes at once. Returns whether the node has acknowledged any."""

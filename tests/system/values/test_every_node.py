@@ -297,9 +297,9 @@ def test_a_read_without_the_read_index_fails_the_check(cluster, service):
 
 @pytest.mark.long
 def test_reads_are_linearizable_if_each_read_index_comes_after_its_retry(tmp_path_factory):
-    with open_far_cluster(tmp_path_factory.mktemp("c")) as cluster:
+    with open_far_cluster(tmp_path_factory.mktemp("c")) as cluster, contextlib.ExitStack() as stack:
         learner = add_learner(cluster)
-        service = Service(cluster, may=["config_get", "config_set"])
+        service = stack.enter_context(Service(cluster, may=["config_get", "config_set"]))
         # A follower's read takes two round trips.
         cluster.set_round_trip(0.75 * READ_RETRY_S)
         calls = check_reads(cluster, service, FAULTS)
