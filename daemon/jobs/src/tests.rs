@@ -12,6 +12,7 @@ mod environment;
 mod freezes;
 mod members;
 mod number_types;
+mod refusals;
 mod rollback;
 mod schema_refusals;
 mod templates;

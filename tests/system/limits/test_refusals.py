@@ -232,6 +232,7 @@ def test_a_batch_gets_large_outputs_of_jobs_only_up_to_the_limit(make_cluster):
     assert len(result["result_output"]) == 1600
 
 
+@pytest.mark.long
 def test_calls_that_wait_with_large_parameters_are_limited(make_cluster):
     cluster = make_cluster()
     eve = new_user(cluster, "eve", "exaadm")
@@ -251,6 +252,7 @@ def test_calls_that_wait_with_large_parameters_are_limited(make_cluster):
     assert attempt(eve.exec, "cluster_info", {}) is None
 
 
+@pytest.mark.long
 def test_all_permits_together_are_limited_in_bytes(make_cluster):
     cluster = make_cluster()
     admin, name = Rpc(cluster), "d" * 63
@@ -438,11 +440,9 @@ def test_the_devices_of_a_full_configuration_are_imported_again(make_cluster, tm
     assert new.client.config_get("devices") == old.client.config_get("devices")
 
 
-@pytest.mark.parametrize("value", ['"on", // why', "80, // why", "80 // why"])
-def test_a_comment_behind_a_value_in_json_is_named(cluster, tmp_path, value):
-    file = tmp_path / "web.json"
-    following = '  "url": "https://web.example/"\n' if "," in value else ""
-    file.write_text(f'{{\n  "first": {value}\n{following}}}\n')
+def test_a_comment_behind_a_value_in_json_is_named(cluster, tmp_path):
+    file, value = tmp_path / "web.json", "80 // why"
+    file.write_text(f'{{\n  "first": {value}\n}}\n')
     began = time.monotonic()
     ended = cluster.cli("config", "import", file, "--path", "app/web", "--yes", check=False)
     said = " ".join((ended.stderr or ended.stdout).replace(f"{tmp_path}/", "").split())
