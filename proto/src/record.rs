@@ -211,14 +211,14 @@ impl CommandRecord {
 /// The fields of the result object that are stored in the record.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ResultRecord {
+    /// From feature level 25 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub result_cause: Option<FailureCause>,
     /// The numeric code of the job's outcome, as returned to clients.
     pub result_code: i64,
     /// The error text of every outcome but ok.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result_desc: Option<String>,
-    /// From feature level 25 on.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub result_cause: Option<FailureCause>,
     /// The job's return value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result_output: Option<Arc<Value>>,
@@ -578,7 +578,7 @@ mod tests {
         let change = json!({"op": "replace", "path": "a", "old": 1, "value": 2});
         let nodes = json!({"applied": [11], "pending": [12], "reasons": {"12": "offline"}});
         JobRecord {
-            team: None,
+            team: Some(Team { id: "shop@3".into(), manages: true }),
             format: FORMAT,
             job: "11.1".into(),
             name: "x".into(),
@@ -607,7 +607,9 @@ mod tests {
                 result_revision: Some(1),
                 result_warnings: vec!["w".into()],
                 result_plan: Some(json!({})),
-                ..ResultRecord::default()
+                result_cause: Some(FailureCause::Absent),
+                result_code: 1,
+                salt: text(),
             },
             change: Arc::new([serde_json::from_value(change).unwrap()]),
             nodes: serde_json::from_value(nodes).unwrap(),
