@@ -289,10 +289,13 @@ fn reject_json_comment(event: &Event<'_>, place: Place, start: bool) -> Result<(
 }
 
 fn unknown_tag_error(tag: &Tag, place: Place) -> YamlError {
-    let tag = tag.original();
+    // Any other word may be a password that begins with `!`.
+    let known = ["!vault", "!unsafe", "!include", "!secret", "!reference", "!!binary"];
+    let name = known.iter().find(|it| tag.original() == **it).map(|it| format!(" `{it}`"));
     place.error_here(format!(
-        "the tag `{tag}` is for another program, so what it marks has no value here: let that \
-         program write the file without it"
+        "the tag{} is for another program, so what it marks has no value here: let that program \
+         write the file without it, or put quotes around a text that begins with `!`",
+        name.unwrap_or_default()
     ))
 }
 

@@ -70,6 +70,7 @@ fn unsupported_input_is_refused_with_its_position() {
         ("a: .nan", "line 1, column 4", "quotes"),
         ("a: 1.0e+999", "line 1, column 4", "too large"),
         ("a: !vault |\n  x", "line 1", "`!vault`"),
+        ("password: !Xk3word", "line 1", "the tag is for another program"),
         ("a: !!set {b}", "line 1", "`!!set`"),
         ("a: !!int x", "line 1", "!!int"),
         ("a: 1\n---\na: 2", "line 2, column 1", "one document"),
