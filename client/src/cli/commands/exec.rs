@@ -116,12 +116,18 @@ pub(super) fn run_waiting_job(
     let mut told = String::new();
     while result.result_code == UNFINISHED {
         let id = &result.result_jobid;
-        if let Some(text) = client.info(id)?["progress"]["text"].as_str().filter(|it| *it != told) {
+        let info = client.info(id).unwrap_or_default();
+        if let Some(text) = info["progress"]["text"].as_str().filter(|it| *it != told) {
             session.print_note_to_stderr(text);
             told = text.to_owned();
         }
-        if client.wait(id, Some(progress_bar::POLL_INTERVAL))? {
-            result = client.result(id)?;
+        let ended = client.wait(id, Some(progress_bar::POLL_INTERVAL));
+        match ended.and_then(|has_ended| has_ended.then(|| client.result(id)).transpose()) {
+            Ok(ended) => result = ended.unwrap_or(result),
+            Err(error) => {
+                warn_of_failed_wait(&mut result, &error);
+                break;
+            }
         }
     }
     if result.result_code == 0 { Ok(result) } else { Err(Error::Job(Box::new(result)).into()) }
@@ -142,6 +148,11 @@ pub(super) fn warn_of_freeze(client: &blocking::Client, job: &str, options: &Sta
     }
 }
 
+/// An error would suggest that no job was started.
+fn warn_of_failed_wait(result: &mut ResultObject, error: &Error) {
+    result.result_warnings.push(format!("cannot wait for it: {error}"));
+}
+
 fn wait_if_unfinished(
     client: &blocking::Client,
     mut result: ResultObject,
@@ -153,9 +164,7 @@ fn wait_if_unfinished(
         warn_of_freeze(client, &result.result_jobid, options);
         match wait_for_result(client, &result.result_jobid, interrupt) {
             Ok(ended) => result = ended,
-            // The job has started, and only the wait failed. Report that as a warning, because an
-            // error would suggest that no job was started.
-            Err(error) => result.result_warnings.push(format!("cannot wait for it: {error}")),
+            Err(error) => warn_of_failed_wait(&mut result, &error),
         }
     }
     interrupt.mark_finished();
