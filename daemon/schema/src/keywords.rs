@@ -56,7 +56,11 @@ fn holds_any(value: &Value, parts: &BTreeSet<*const Value>) -> bool {
 /// keyword has an effect if a reference leads through it.
 pub fn without_effect(schema: &Value) -> Vec<&str> {
     let is_draft_4 = schema["$schema"].as_str().is_some_and(|uri| uri.contains("draft-04"));
-    let applied = reachable(schema, &[&IN_PLACE[..], &DESCENDING].concat());
+    let keywords = [&IN_PLACE[..], &DESCENDING].concat();
+    let mut applied = reachable(schema, &keywords);
+    // In draft 4 a reference can name an `id`, which `References` does not follow.
+    let named = parts(schema).into_iter().skip(1).filter(|it| is_draft_4 && it["id"].is_string());
+    applied.extend(named.flat_map(|it| reachable(it, &keywords)));
     let addresses = BTreeSet::from_iter(applied.iter().map(|it| from_ref(*it)));
     let has_effect = |keyword: &str, value: &Value| match keyword {
         "secret" if value.is_boolean() => true,
@@ -112,6 +116,11 @@ mod tests {
             (json!({"$ref": "#/own/a", "own": {"a": {"$ref": "#"}}, "other": {}}), &["other"]),
             (json!({"$ref": "#/$defs/a", "$defs": {"a": port("minimun")}}), &["minimun"]),
             (json!({"$ref": "#a", "$defs": {"b": {"$anchor": "a", "tpye": 1}}}), &["tpye"]),
+            (
+                json!({"$schema": "http://json-schema.org/draft-04/schema#", "not": {"$ref": "#a"},
+                       "definitions": {"b": {"id": "#a", "tpye": 1}}}),
+                &["tpye"],
+            ),
         ] {
             assert_eq!(without_effect(&schema), expected, "{schema}");
         }
