@@ -254,7 +254,7 @@ mod tests {
             ("as", "{labels: {a: 010}, b: 8}", Some(json!({"labels": {"a": "010"}, "b": 8}))),
             ("as", "{labels: {a: 010}, b: 010}", None),
             ("as", "b=off", None),
-            ("value", "[1.10, 60]", None),
+            ("value", "[1.10, a]", None),
             ("value", "no", None),
             ("value", "1e-3", Some(json!("1e-3"))),
             ("count", "010", None),
