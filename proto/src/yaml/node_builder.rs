@@ -290,7 +290,7 @@ fn reject_json_comment(event: &Event<'_>, place: Place, start: bool) -> Result<(
 
 fn unknown_tag_error(tag: &Tag, place: Place) -> YamlError {
     // Any other word may be a password that begins with `!`.
-    let known = ["!vault", "!unsafe", "!include", "!secret", "!reference", "!!binary"];
+    let known = ["!vault", "!unsafe", "!include", "!secret", "!reference", "!!binary", "!!set"];
     let name = known.iter().find(|it| tag.original() == **it).map(|it| format!(" `{it}`"));
     place.error_here(format!(
         "the tag{} is for another program, so what it marks has no value here: let that program \
