@@ -196,17 +196,13 @@ impl State {
             self.mark_changed_schedules(&job.record, is_by_token);
             Some(revision)
         });
-        if let Some(change) = pending.as_ref().and_then(|tried| tried.file_change.as_ref()) {
-            self.apply_bucket_file_change(change, &job.record.job);
-        }
-        if pending.is_some() {
+        if let Some(pending) = &pending {
+            if let Some(change) = &pending.file_change {
+                self.apply_bucket_file_change(change, &job.record.job);
+            }
             self.recovery.settle(&self.config, &plan.writes);
             self.cancel_jobs_of_tokens(entry, &plan.writes, &job.record.user, time);
-            for write in &plan.writes {
-                if let PlannedStateWrite::ForgetSecrets { path } = write {
-                    self.kept_secrets.forget(path);
-                }
-            }
+            self.forget_secrets(&plan.writes);
         }
         job.set_outcome(plan.outcome, plan.error.clone());
         entry.add_log_index_to_job_record(&mut job);
@@ -241,6 +237,14 @@ impl State {
         self.jobs.insert(job.sequence, Arc::new(job));
         entry.wake_scheduler_and_agent();
         ApplyResult::Job { id, record: Some(record) }
+    }
+
+    fn forget_secrets(&mut self, writes: &[PlannedStateWrite]) {
+        for write in writes {
+            if let PlannedStateWrite::ForgetSecrets { path } = write {
+                self.kept_secrets.forget(path);
+            }
+        }
     }
 }
 
