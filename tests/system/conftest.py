@@ -2,6 +2,7 @@
 
 import collections
 import contextlib
+import gc
 import os
 import subprocess
 import sys
@@ -151,3 +152,9 @@ def pytest_runtest_makereport():
         for cluster in Cluster.live:
             report.sections += [(f"log of {node.name}", node.log_tail()) for node in cluster.nodes]
     return report
+
+
+def pytest_collection_finish():
+    """Walking the collected tests again and again took a tenth of the workers' CPU time."""
+    gc.freeze()
+    gc.set_threshold(20_000)
