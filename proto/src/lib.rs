@@ -15,7 +15,6 @@ mod failure_cause;
 pub mod jobfile;
 pub mod json;
 pub mod keys;
-pub mod likely_secrets;
 pub mod limits;
 pub mod natural;
 pub mod nearest;

@@ -3,6 +3,7 @@
 use super::registry_edit::{self, DeviceRegistryEditSummary};
 use crate::Job;
 use crate::framework::params::{Strings, params};
+use crate::shared::likely_secrets::has_private_key;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::job::declaration::{Declaration, Params};
@@ -13,7 +14,6 @@ use tiebeam_devices::inventory::{
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::selector::{Resolver, json_array_strings};
 use tiebeam_proto::RpcError;
-use tiebeam_proto::likely_secrets::has_private_key;
 
 params! { struct Args<'a> {
     /// ansible, clustershell, csv, genders, hosts, pdsh, slurm or yaml (default: detected

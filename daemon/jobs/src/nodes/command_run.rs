@@ -3,6 +3,7 @@
 use crate::framework::error::invalid_param;
 use crate::framework::params::{Strings, params};
 use crate::shared::batch_limits::{self, BatchLimits, Work};
+use crate::shared::likely_secrets::{has_private_key, is_url_with_password};
 use crate::shared::node_batches::{NodeResult, run_in_batches};
 use crate::shared::node_selector;
 use crate::{CommandRequest, Job, JobError, Run};
@@ -11,7 +12,6 @@ use std::collections::BTreeMap;
 use tiebeam_core::job::declaration::{Declaration, Params, Redaction, batch_count};
 use tiebeam_core::{State, schedules};
 use tiebeam_proto::RpcError;
-use tiebeam_proto::likely_secrets::{has_private_key, is_url_with_password};
 use tiebeam_proto::record::CommandRecord;
 
 params! { struct Args<'a> {

@@ -1,10 +1,10 @@
 //! Checks the parameter `authority`: the CA certificates by which a job trusts a server.
 
+use crate::shared::likely_secrets::has_private_key;
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use serde_json::Value;
 use tiebeam_core::job::declaration::{Declaration, Params, Redaction};
 use tiebeam_proto::RpcError;
-use tiebeam_proto::likely_secrets::has_private_key;
 
 /// Many PEM files have the key beside the certificate, and a record shows `authority` in clear.
 ///

@@ -18,6 +18,7 @@ pub(crate) mod job_summary;
 pub(crate) mod key_warnings;
 pub(crate) mod key_writes;
 pub(crate) mod leavers;
+pub(crate) mod likely_secrets;
 pub(crate) mod node_batches;
 pub mod node_facts;
 pub(crate) mod node_selector;

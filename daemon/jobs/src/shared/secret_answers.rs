@@ -5,6 +5,7 @@
 
 use super::app_config_writes::{secret_paths, value_at};
 use super::config_path_permits::{MARK_SECRETS, check_size_of_marks, permitted_paths};
+use super::likely_secrets::{deciding_key, find};
 use super::secret_marks::{self, Schemas, is_declared_plain};
 use crate::framework::error::list_some;
 use crate::framework::params::{Strings, params};
@@ -19,7 +20,6 @@ use tiebeam_core::job::value_access::ValueAccess;
 use tiebeam_core::{ConfigPath, ConfigTree, State};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::error::shown;
-use tiebeam_proto::likely_secrets::{deciding_key, looks_secret};
 use tiebeam_proto::limits::VALUE_PATH_BYTES_MAX;
 use tiebeam_proto::record::is_hidden_secret;
 
@@ -149,7 +149,7 @@ fn collect_guesses<'a>(at: ConfigPath, value: &'a Value, found: &mut Vec<(Config
         _ => {
             let mut names = at.as_str().rsplit('/');
             let key = names.next().unwrap_or_default();
-            if looks_secret(deciding_key(names.next().unwrap_or_default(), key), value) {
+            if !find(&deciding_key(names.next().unwrap_or_default(), key), value).is_empty() {
                 found.push((at, value));
             }
         }
