@@ -18,6 +18,10 @@ pub enum FailureCause {
     Frozen,
     /// The cluster no longer knows whether the call's `request_id` has made a job.
     RequestIdExpired,
+    /// The call would replace a map, and so remove a secret that it does not name.
+    RemovesSecret,
+    /// The text of a new key looks like a secret, and no reader would lose it by encryption.
+    NewSecret,
     /// A cause that only a newer version knows.
     #[serde(other)]
     Other,
@@ -29,7 +33,11 @@ impl FailureCause {
         match self {
             FailureCause::IndexDiffers | FailureCause::RequestIdExpired => Outcome::Conflict,
             FailureCause::Frozen => Outcome::Declined,
-            FailureCause::Absent | FailureCause::TooLarge | FailureCause::Other => Outcome::Failed,
+            FailureCause::Absent
+            | FailureCause::TooLarge
+            | FailureCause::RemovesSecret
+            | FailureCause::NewSecret
+            | FailureCause::Other => Outcome::Failed,
         }
     }
 }

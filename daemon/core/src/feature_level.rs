@@ -130,6 +130,9 @@ pub const TEAMS: u32 = 24;
 pub const LARGE_CALLS: u32 = 24;
 /// From this feature level on, the result of a job that did not end ok can name its cause.
 pub const CAUSES: u32 = 25;
+/// From this feature level on, the check of a schema passes over secrets, so a mark needs only its
+/// own path. A plan can depend on the schemas of one path, and on a size.
+pub const OWN_MARKS: u32 = 25;
 
 /// The level of the previous release. Below it a master runs only what an upgrade or a running
 /// service needs, so no other job compares the cluster's level with one up to here.

@@ -142,6 +142,19 @@ pub struct ConfigReadSetEntry {
     pub path: String,
     /// The path's revision when it was read; `None` if the path did not exist.
     pub seen: Option<u64>,
+    /// All that the job needs of the path. It replaces `seen`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub only: Option<ReadCondition>,
+}
+
+/// Lets a plan outlast the changes that do not concern it. From feature level 25 on.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "is", rename_all = "snake_case")]
+pub enum ReadCondition {
+    /// The schemas at, above and below `path` are as many, and none is newer than `revision`.
+    SameSchemas { path: String, count: usize, revision: u64 },
+    /// These paths have at most `bytes` together.
+    Within { paths: Vec<String>, bytes: usize },
 }
 
 /// One write to the replicated state, as part of a job function's result.

@@ -574,7 +574,7 @@ mod tests {
         change(&mut state, 1);
         let mut run = new_driver(&state);
         assert_eq!(run.state_seen_by_job().revision, 1, "the revision that it was scheduled on");
-        let read = ConfigReadSetEntry { path: "app/a".into(), seen: None };
+        let read = ConfigReadSetEntry { path: "app/a".into(), seen: None, only: None };
         let plan = JobFunctionResult {
             reads: vec![read],
             error: None,

@@ -15,6 +15,7 @@ mod number_types;
 mod refusals;
 mod rollback;
 mod schema_refusals;
+mod secret_marks;
 mod templates;
 mod undo;
 mod users;

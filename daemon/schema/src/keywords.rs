@@ -135,9 +135,7 @@ mod tests {
             let schema =
                 json!({"properties": {"a": {"format": format}}, CHECK_FORMATS: is_checked});
             let whole = crate::first_schema_violation(&schema, &json!({"a": "nobody"}));
-            let part = crate::first_subschema_violation(&schema, "/properties/a", &json!("nobody"));
             assert_eq!(whole.unwrap().is_none(), passes, "{schema}");
-            assert_eq!(part.unwrap().unwrap().is_none(), passes, "{schema}");
         }
     }
 }

@@ -16,17 +16,14 @@ mod subschemas;
 #[cfg(test)]
 mod tests;
 
+use jsonschema::ValidationError;
 use jsonschema::error::ValidationErrorKind as Kind;
-use limits::{Budget, Exceeded};
 use meter::{Counted, Metered};
-use serde_json::{Value, json};
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::sync::OnceLock;
 
 type Validator = jsonschema::Validator<Metered>;
-type Options<'a> =
-    jsonschema::ValidationOptions<'a, std::sync::Arc<dyn jsonschema::Retrieve>, Metered>;
-
-/// The URI under which the root schema is registered while a subschema is evaluated.
-const ROOT_SCHEMA_URI: &str = "urn:tiebeam:schema";
 
 /// The error for a value that is not a valid JSON Schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,31 +42,62 @@ pub struct JsonSchemaViolation {
     pub expected_of_secret: String,
 }
 
-fn checks_formats(schema: &Value) -> bool {
-    schema[keywords::CHECK_FORMATS] == true
-}
-
-/// Without `has_formats`, the schema's draft decides whether formats are checked.
-fn options<'a>(has_formats: bool) -> Options<'a> {
-    let options = jsonschema::options_for();
-    if has_formats { options.should_validate_formats(true) } else { options }
-}
-
+/// Without [`keywords::CHECK_FORMATS`], the schema's draft decides whether formats are checked.
 fn compile(schema: &Value) -> Option<Validator> {
-    options(checks_formats(schema)).build(schema).ok()
+    let options = jsonschema::options_for::<Metered>();
+    let has_formats = schema[keywords::CHECK_FORMATS] == true;
+    if has_formats { options.should_validate_formats(true) } else { options }.build(schema).ok()
 }
 
 /// A schema that is ready for many values.
-pub struct Compiled(Validator);
+pub struct Compiled {
+    schema: Value,
+    checker: Validator,
+    /// Finds the same errors at less cost.
+    cheaper: OnceLock<Option<Validator>>,
+}
 
 impl Compiled {
     /// Returns `None` for an invalid schema.
     pub fn new(schema: &Value) -> Option<Compiled> {
-        compile(schema).map(Compiled)
+        Some(Compiled {
+            checker: compile(schema)?,
+            schema: schema.clone(),
+            cheaper: OnceLock::new(),
+        })
     }
 
     pub fn accepts(&self, value: &Value) -> bool {
-        self.0.is_valid(Counted(value))
+        self.checker.is_valid(Counted(value))
+    }
+
+    /// The first violation at a place that `counts`, which gets a JSON pointer into the value.
+    pub fn first_violation(
+        &self,
+        value: &Value,
+        counts: &dyn Fn(&str) -> bool,
+    ) -> Option<JsonSchemaViolation> {
+        let error = self.errors(value)?.find(|it| counts(&it.instance_path().to_string()))?;
+        Some(describe(&error, value))
+    }
+
+    /// The JSON pointer of each place that violates the schema.
+    pub fn places_of_violations(&self, value: &Value) -> BTreeSet<String> {
+        self.errors(value).into_iter().flatten().map(|it| it.instance_path().to_string()).collect()
+    }
+
+    fn errors<'a>(&'a self, value: &'a Value) -> Option<impl Iterator<Item = ValidationError<'a>>> {
+        // Errors cost more than a verdict.
+        if self.accepts(value) {
+            return None;
+        }
+        meter::weigh_errors(&self.schema, value);
+        let cheaper =
+            self.cheaper.get_or_init(|| compile(&opaque_branches::rewrite(&self.schema)?));
+        cheaper.iter().chain([&self.checker]).find_map(|checker| {
+            let mut errors = checker.iter_errors(Counted(value)).peekable();
+            errors.peek().is_some().then_some(errors)
+        })
     }
 }
 
@@ -89,69 +117,10 @@ pub fn first_schema_violation(
     schema: &Value,
     value: &Value,
 ) -> Result<Option<JsonSchemaViolation>, InvalidJsonSchema> {
-    first_violation(schema, value, compile)
+    Ok(Compiled::new(schema).ok_or(InvalidJsonSchema)?.first_violation(value, &|_| true))
 }
 
-/// The first violation of the subschema at `pointer`. Its references resolve against the whole
-/// schema, and the rule's pointer is relative to the subschema.
-///
-/// # Errors
-/// The check exceeds a limit, or the schema is invalid.
-pub fn first_subschema_violation(
-    schema: &Value,
-    pointer: &str,
-    value: &Value,
-) -> Result<Result<Option<JsonSchemaViolation>, InvalidJsonSchema>, Exceeded> {
-    let (has_formats, pruned) = (checks_formats(schema), prune_to_subschema(schema, pointer));
-    let schema = pruned.as_ref().unwrap_or(schema);
-    let subschema =
-        json!({ "$ref": format!("{ROOT_SCHEMA_URI}#{}", encode_uri_fragment(pointer)) });
-    Budget::of(schema).run(|| {
-        let found = first_violation(schema, value, |schema| {
-            let registry = jsonschema::Registry::new().add(ROOT_SCHEMA_URI, schema);
-            let registry = registry.and_then(|registry| registry.prepare()).ok()?;
-            options(has_formats).with_registry(&registry).build(&subschema).ok()
-        })?;
-        Ok(found.map(|violation| {
-            let rule = violation.rule.strip_prefix("/$ref").unwrap_or(&violation.rule).to_owned();
-            JsonSchemaViolation { rule, ..violation }
-        }))
-    })
-}
-
-/// The schema without the subschema's siblings, so that checking each of many subschemas takes
-/// linear time. Returns `None` if the subschema may refer to them.
-fn prune_to_subschema(schema: &Value, pointer: &str) -> Option<Value> {
-    let Some(rest) = pointer.strip_prefix('/') else {
-        return (!schema.to_string().contains("\"$")).then(|| schema.clone());
-    };
-    let (name, rest) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-    let name = name.replace("~1", "/").replace("~0", "~");
-    let mut pruned = json!({&name: prune_to_subschema(schema.get(&name)?, rest)?});
-    if let Some(draft) = schema.get("$schema") {
-        pruned["$schema"] = draft.clone();
-    }
-    Some(pruned)
-}
-
-/// Looks for the place only after the value has failed, because errors cost more than a verdict.
-fn first_violation(
-    schema: &Value,
-    value: &Value,
-    compile: impl Fn(&Value) -> Option<Validator>,
-) -> Result<Option<JsonSchemaViolation>, InvalidJsonSchema> {
-    let checker = compile(schema).ok_or(InvalidJsonSchema)?;
-    if checker.is_valid(Counted(value)) {
-        return Ok(None);
-    }
-    meter::weigh_errors(schema, value);
-    let cheaper = opaque_branches::rewrite(schema).and_then(|schema| compile(&schema));
-    let found = cheaper.and_then(|cheaper| first_validator_error(&cheaper, value));
-    Ok(found.or_else(|| first_validator_error(&checker, value)))
-}
-
-fn first_validator_error(checker: &Validator, value: &Value) -> Option<JsonSchemaViolation> {
-    let error = checker.iter_errors(Counted(value)).next()?;
+fn describe(error: &ValidationError<'_>, value: &Value) -> JsonSchemaViolation {
     let place = error.instance_path().to_string();
     let rule = error.schema_path().to_string();
     // Without `properties` beside it, the library reports `additionalProperties: false` as a false
@@ -164,19 +133,9 @@ fn first_validator_error(checker: &Validator, value: &Value) -> Option<JsonSchem
     let kind = closed.as_ref().unwrap_or(error.kind());
     let [expected, expected_of_secret] =
         [value.pointer(&place), None].map(|it| expectation::describe(kind, it));
-    Some(JsonSchemaViolation { value_path: place, rule, expected, expected_of_secret })
+    JsonSchemaViolation { value_path: place, rule, expected, expected_of_secret }
 }
 
 fn decode_fragment(fragment: &str) -> String {
     percent_encoding::percent_decode_str(fragment).decode_utf8_lossy().into_owned()
-}
-
-/// Encodes a JSON pointer as a URI fragment. All bytes except letters, digits and `/-._~` are
-/// percent-encoded.
-fn encode_uri_fragment(pointer: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~".contains(&byte);
-    pointer.bytes().fold(String::new(), |out, byte| match plain(byte) {
-        true => out + char::from(byte).encode_utf8(&mut [0; 4]),
-        false => out + &format!("%{byte:02X}"),
-    })
 }

@@ -130,14 +130,35 @@ def test_a_mark_does_not_hide_a_value_from_an_administrators_rule(cluster, team,
     if place == "app":
         path, rules = "app", {"properties": {team.name: rules}}
     cluster.output("config_schema_set", path=path, schema=rules)
-    for job in JOBS:
-        result = team.ci.run(job, definition=marking("url"))
-        assert result.name == "DECLINED" and f"a rule for {team.path}/url" in result.description
+    apply(team.ci, marking("url")).check()
     assert "pattern" in team.ci.run("config_set", path=f"{team.path}/url", value="ftp:").description
     for _ in range(2):
         apply(team.ci, marking("pw")).check()
     team.ci.config_set(f"{team.path}/pw", password := new_password())
     assert password not in str(team.ci.config_get(team.path))
+
+
+def test_a_definition_cannot_open_a_mark_at_its_own_path(team):
+    team.dana.config_set(f"{team.path}/db/pw", "first", secret=True)
+    opening = {f"{team.path}/db": {"properties": {"pw": {"secret": False}}}}
+    result = apply(team.ci, team.definition() | {"schemas": opening})
+    assert result.name == "DECLINED" and "mark of a secret" in result.description
+
+
+def test_a_definition_removes_only_the_secrets_that_it_has_listed(cluster, team):
+    def commit(value, **params):
+        return apply(team.ci, team.definition(db=value), prune=True, **params)
+
+    cluster.output("config_schema_set", path=team.path, secrets=[f"{team.path}/db/own"])
+    commit({"port": 1, "own": SECRET}, secrets={"pw": "first"}).check()
+    team.dana.config_set(f"{team.path}/db/own", "second")
+    team.dana.config_set(foreign := f"{team.path}/db/mail/pw", "third", secret=True)
+    commit({"port": 2}).check()
+    assert team.stored() == {"db": {"port": 2, "mail": {"pw": "third"}}}
+    assert commit({"port": 2}).check().revision is None
+    assert foreign in commit({"port": 2, "mail": "off"}).description
+    apply(team.ci, team.definition(), prune=True)
+    assert team.stored()["db"]["mail"] == {"pw": "third"}
 
 
 def test_a_schema_that_forbids_a_marked_key_does_not_take_its_mark(cluster, team):

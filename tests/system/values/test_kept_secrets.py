@@ -28,7 +28,7 @@ from values.vault import (
 # The key under which State stores a ciphertext.
 SEALED = "$sealed"
 LOSSES = {
-    "map": "config set {path} '{{host: db2}}'",
+    "map": "config set {path} '{{host: db2}}' --yes",
     "map_with_password": "config set {path} '{{host: db2, pw: other}}'",
     "import": "config import {file} --path {path} --yes",
     "rollback": "config rollback {before} {path} --yes",
@@ -86,7 +86,7 @@ def test_one_undo_brings_all_back(cluster, shell, vault, loss):
 
 @pytest.mark.parametrize("flag", ["", "--secrets", "--secrets=false"])
 def test_a_map_returns_if_a_text_has_replaced_it(cluster, shell, vault, flag):
-    cluster.client.config_set(vault.path, "off")
+    cluster.client.config_set(vault.path, "off", remove_secrets=True)
     shell(f"config undo last {flag} --yes")
     expected = {"host": "db1"} if flag == "--secrets=false" else vault.first
     assert revealed(cluster, vault.path) == expected
@@ -105,7 +105,7 @@ def test_a_change_that_names_its_secret_or_keeps_it_does_not_warn(cluster, shell
 
 @pytest.mark.parametrize("value", [{"host": "db2"}, {"host": "db2", "pw": "second"}])
 def test_a_later_secret_is_a_conflict(cluster, admin, vault, value):
-    change = admin.config_set(vault.path, value)
+    change = admin.config_set(vault.path, value, remove_secrets=True)
     admin.config_set(vault.secret, "third")
     ended = undo(cluster, change)
     assert ended.name == "CONFLICT" and vault.secret in ended.description
@@ -132,7 +132,7 @@ def test_no_read_reaches_a_kept_secret(cluster, admin, shell, vault, tmp_path):
     old = revision(cluster)
     with Receiver() as receiver:
         cluster.output("feed_set", name="all", to=receiver.url, what={"kinds": ["modify"]})
-        change = admin.config_set(vault.path, {"host": "db2"})
+        change = admin.config_set(vault.path, {"host": "db2"}, remove_secrets=True)
         reveal = ["config", "get", vault.secret, "--reveal"]
         reads = [cluster.cli(*reveal, *more, check=False) for more in ([], ["--revision", old])]
         assert reads[0].returncode == 1
@@ -156,7 +156,7 @@ def test_no_read_reaches_a_kept_secret(cluster, admin, shell, vault, tmp_path):
 def test_a_permit_needs_config_set_where_the_secret_was(cluster, admin):
     team = Service(cluster, may=["config_undo"])
     vault = Vault(cluster, team.path)
-    change = admin.config_set(vault.path, {"host": "db2"})
+    change = admin.config_set(vault.path, {"host": "db2"}, remove_secrets=True)
     with team.client() as client:
         for path in ("host", "pw"):
             ended = undo(cluster, change, by=client)
@@ -187,7 +187,7 @@ def test_a_copy_of_a_hash_does_not_become_the_secret(cluster):
 
 
 def test_only_an_approval_frees_it_from_the_rule(cluster, admin, vault):
-    change = admin.config_set(vault.path, {"host": "db2"})
+    change = admin.config_set(vault.path, {"host": "db2"}, remove_secrets=True)
     params = {"revision": change.revision}
     rule = Rule(cluster).turn_on(free_paths=[vault.path])
     try:
@@ -204,7 +204,7 @@ def test_only_an_approval_frees_it_from_the_rule(cluster, admin, vault):
 
 
 def test_a_new_key_drops_kept_secrets_and_old_ciphertexts_are_named(cluster, admin, vault):
-    change = admin.config_set(vault.path, {"host": "db2"})
+    change = admin.config_set(vault.path, {"host": "db2"}, remove_secrets=True)
     stays, moved = Vault(cluster), new_path()
     mark(cluster, moved)
     cluster.output("cluster_key_rotate")

@@ -448,18 +448,19 @@ def test_plain_is_refused_at_a_secrets_path(cluster, case, has_value):
     forbid(cluster, case.word)
 
 
-def test_a_holder_needs_the_right_to_mark_only_for_a_new_mark(cluster):
+def test_a_holder_needs_the_right_to_mark_only_for_a_whole_map(cluster):
     team, word = Service(cluster, may=["config_set"]), new_password()
-    key = f"{team.path}/password"
+    key, login = f"{team.path}/password", f"{team.path}/login"
     with team.client() as client:
+        client.config_set(key, word, secret=True)
         before = revision(cluster)
         with pytest.raises(tiebeam.Declined, match=MARK):
-            client.config_set(key, word, secret=True)
+            client.config_set(login, {"word": word}, secret=True)
         assert revision(cluster) == before
         permit = cluster.output("permit_issue", to=team.name, may=[MARK], paths=[team.path])
-        client.config_set(key, "first", secret=True)
+        client.config_set(login, {"word": "first"}, secret=True)
         cluster.output("permit_revoke", permit=permit["permit"])
-        client.config_set(key, word, secret=True)
+        client.config_set(login, {"word": word}, secret=True)
     assert revealed(cluster, key) == word
     forbid(cluster, word)
 

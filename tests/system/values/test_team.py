@@ -119,12 +119,16 @@ def test_a_holder_sees_and_changes_no_schema_above_their_paths(cluster, team):
 
 
 @pytest.mark.parametrize("keyword", ["properties", "patternProperties"])
-def test_a_rule_above_for_that_key_needs_an_administrator(cluster, team, keyword):
+def test_a_rule_above_for_that_key_checks_the_holders_secret(cluster, team, keyword):
     schema = {"properties": {"web": {keyword: {"pw": {"pattern": FOREIGN}}}}}
     cluster.output("config_schema_set", path=team.parent, schema=schema)
-    with team.client() as client, pytest.raises(tiebeam.Declined, match="administrator") as caught:
-        client.exec("config_schema_set", {"path": team.path, "secrets": [f"{team.path}/pw"]})
-    assert FOREIGN not in str(caught.value)
+    with team.client() as client:
+        marked = client.exec(
+            "config_schema_set", {"path": team.path, "secrets": [f"{team.path}/pw"]}
+        )
+        refused = client.config_set(f"{team.path}/pw", "other", check=False)
+    assert refused.name == "DECLINED" and "pattern" in refused.description
+    assert FOREIGN not in refused.description + str(marked.output)
 
 
 def test_a_holder_lists_only_the_servers_of_their_paths(cluster, team):

@@ -78,7 +78,8 @@ def test_a_rollback_finds_each_of_several_old_secrets(cluster, admin, shell, vau
 
 @pytest.mark.parametrize("value", [SECOND, {"host": "db2"}], ids=["replaced", "deleted"])
 def test_secrets_false_keeps_the_present_secrets(cluster, admin, vault, back, value):
-    back(vault.path, admin.config_set(vault.path, value).revision, "--secrets=false")
+    change = admin.config_set(vault.path, value, remove_secrets=True)
+    back(vault.path, change.revision, "--secrets=false")
     assert revealed(cluster, vault.path) == value | {"host": "db1"}
 
 
@@ -147,7 +148,7 @@ def test_the_marks_of_a_revision_stay_and_encrypt_what_returns(cluster, admin, b
     if "dsn" in old:
         assert is_encrypted(cluster, key)
         admin.config_delete(key)
-    admin.config_merge(path, new)
+    admin.config_merge(path, new, plain=[token])
     assert is_encrypted(cluster, key) and admin.config_get(token) == "page-1"
 
 

@@ -398,6 +398,8 @@ class BuiltInJobs(Generic[R]):
         expect: Mapping[str, Any] | None = ...,
         secrets: Sequence[Any] | None = ...,
         plain: Sequence[Any] | None = ...,
+        recheck: bool | None = ...,
+        remove_secrets: bool | None = ...,
     ) -> R:
         """
         Set and delete several values in one revision. Makes all of these changes below `app`, or
@@ -415,6 +417,9 @@ class BuiltInJobs(Generic[R]):
                 now on
             plain: the paths among these values that only look like secrets; they are stored in
                 clear, now and from now on
+            recheck: refuse a new likely secret also at a path that an earlier call has named in
+                `plain`
+            remove_secrets: let a value that replaces a map remove the secrets that it lacks
         """
     def config_confirm(
         self, *,
@@ -513,6 +518,8 @@ class BuiltInJobs(Generic[R]):
         nulls: str | None = ...,
         secrets: Sequence[Any] | None = ...,
         plain: Sequence[Any] | None = ...,
+        recheck: bool | None = ...,
+        remove_secrets: bool | None = ...,
     ) -> R:
         """
         Merge a map into the `app` section of the configuration. Follows RFC 7396: maps are merged,
@@ -532,6 +539,9 @@ class BuiltInJobs(Generic[R]):
                 now on
             plain: the paths among these values that only look like secrets; they are stored in
                 clear, now and from now on
+            recheck: refuse a new likely secret also at a path that an earlier call has named in
+                `plain`
+            remove_secrets: let a value that replaces a map remove the secrets that it lacks
         """
     def config_move(
         self, *,
@@ -613,6 +623,8 @@ class BuiltInJobs(Generic[R]):
         expect_revision: int | str | None = ...,
         secrets: Sequence[Any] | None = ...,
         plain: Sequence[Any] | None = ...,
+        recheck: bool | None = ...,
+        remove_secrets: bool | None = ...,
         forget_old: bool | None = ...,
         as_text: bool | None = ...,
     ) -> R:
@@ -622,8 +634,8 @@ class BuiltInJobs(Generic[R]):
         the last change at or below the path was in that revision (0 means that the path must not
         exist). A value is encrypted if its path is in `secrets`, is marked as secret, or has a
         secret. A new value that looks like a secret is refused unless it is encrypted or `plain`. A
-        secret is left unchanged if you pass the salted hash that `config_get` shows. Returns the
-        diff.
+        secret is left unchanged if you pass the salted hash that `config_get` shows. A map that
+        lacks a stored secret is refused without `remove_secrets`. Returns the diff.
 
         Args:
             path: the path to set, below `app`, such as app/web/port
@@ -634,6 +646,9 @@ class BuiltInJobs(Generic[R]):
                 now on
             plain: the paths among these values that only look like secrets; they are stored in
                 clear, now and from now on
+            recheck: refuse a new likely secret also at a path that an earlier call has named in
+                `plain`
+            remove_secrets: let a value that replaces a map remove the secrets that it lacks
             forget_old: keep none of the old secrets of this path, so that no undo brings a leaked
                 one back
             as_text: treat `value` as the text of a key of Consul's API: it replaces no map, and is
@@ -2794,7 +2809,8 @@ class BuiltInJobs(Generic[R]):
         Check whether a user may run a job, and why. Runs the same check as a real call, and returns
         `{allowed: true, rule}` or `{allowed: false, why}`. `params` matters when users may run a
         job only for themselves or under a permit. An allowed call that needs an approval also gets
-        `approvers`. Only root and members of exaadm may ask about another user.
+        `approvers`. An allowed `config_set` of a secret gets `secret_type`, such as `string`. Only
+        root and members of exaadm may ask about another user.
 
         Args:
             job: the job's name

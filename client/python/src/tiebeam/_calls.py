@@ -441,6 +441,7 @@ class Calls(HistoryCalls):
         secret: bool | None = None,
         secrets: Sequence[str] | None = None,
         plain: Sequence[str] | None = None,
+        remove_secrets: bool | None = None,
         **options: Unpack[ExecOptions],
     ) -> Steps[JobResult]:
         """Sets the value at a path under `app`; the result has the new revision.
@@ -452,10 +453,14 @@ class Calls(HistoryCalls):
         A new value that looks like a secret raises `InvalidParameter` until you say what it is:
         `secret=True` encrypts it, and `secret=False` stores it in clear. For the parts of a
         mapping, list their paths in `secrets` and `plain`. The answer stays with the path.
+
+        A mapping that lacks a stored secret raises `InvalidParameter` too, unless you give
+        `remove_secrets=True`.
         """
         if secret is not None:
             secrets, plain = ([path], plain) if secret else (secrets, [path])
         given = _without_none(expect_revision=expect_revision, secrets=secrets, plain=plain)
+        given |= _without_none(remove_secrets=remove_secrets)
         # A value of None is a value (JSON null), so it is always sent.
         params = {"path": path, "value": value, **given}
         return (yield from self.exec("config_set", params, **options))
@@ -494,6 +499,7 @@ class Calls(HistoryCalls):
         expect: Mapping[str, int] | None = None,
         secrets: Sequence[str] | None = None,
         plain: Sequence[str] | None = None,
+        remove_secrets: bool | None = None,
         **options: Unpack[ExecOptions],
     ) -> Steps[JobResult]:
         """Sets and deletes several paths under `app` in one revision.
@@ -501,6 +507,7 @@ class Calls(HistoryCalls):
         Raises `ConflictOutcome`, and changes nothing, if a path of `expect` has another revision.
         """
         params = _without_none(set=set, delete=delete, expect=expect, secrets=secrets, plain=plain)
+        params |= _without_none(remove_secrets=remove_secrets)
         return (yield from self.exec("config_change", params, **options))
 
     def config_diff(self, first: int, last: int | None = None) -> Steps[Any]:

@@ -51,6 +51,9 @@ impl State {
     /// Whether every configuration path that the job read is still unchanged.
     pub fn are_config_reads_current(&self, reads: &[ConfigReadSetEntry]) -> bool {
         reads.iter().all(|read| {
+            if let Some(condition) = &read.only {
+                return condition.holds_in(&self.config);
+            }
             // A job can read only valid paths, so parsing should not fail. If it does, treat the
             // read as outdated, which is the safe answer.
             ConfigPath::parse(&read.path)

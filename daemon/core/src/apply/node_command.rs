@@ -329,7 +329,11 @@ mod tests {
             crate::raft_proposal::PlannedStateWrite::Set { path: "app/a".into(), value: 1.into() };
         let tried = state.stage_and_validate_writes(&[set], Phase::Apply).expect("it may be set");
         state.commit_writes(&tried);
-        let read = crate::raft_proposal::ConfigReadSetEntry { path: "app/a".into(), seen: None };
+        let read = crate::raft_proposal::ConfigReadSetEntry {
+            path: "app/a".into(),
+            seen: None,
+            only: None,
+        };
         let plan = JobFunctionResult {
             reads: vec![read],
             error: None,

@@ -6,12 +6,19 @@
 //! its text therefore never depend on what a node remembers, and apply stays a pure function.
 
 use super::path::ConfigPath;
+use super::schema_index::overlapping_schemas;
 use super::tree::{ConfigTree, TreeNode};
-use super::validation::{Phase, Violation, allow_any_value_for_secrets, check_against_schema};
+use super::validation::{
+    Phase, Violation, allow_any_value_for_secrets, check_against_schema, invalid_schema_error,
+    limit_error,
+};
 use parking_lot::Mutex;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
+use tiebeam_proto::path::unescape;
+use tiebeam_proto::record::is_hidden_secret;
 use tiebeam_schema::Compiled;
 pub use tiebeam_schema::limits::THREAD_STACK_BYTES;
 use tiebeam_schema::limits::{Budget, Exceeded};
@@ -48,14 +55,34 @@ const EXACT_BELOW: f64 = 9_007_199_254_740_992.0;
 
 static CHECKERS: Mutex<BTreeMap<ConfigPath, Arc<Checker>>> = Mutex::new(BTreeMap::new());
 
+/// What the check of stored values makes of a secret that the schema itself does not mark.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Secrets {
+    AsHashes,
+    /// [`check_secrets`] has seen it in clear.
+    PassedOver,
+}
+
+impl Secrets {
+    /// Whether a violation at this JSON pointer into `node` counts.
+    fn counts(self, node: &TreeNode, pointer: &str) -> bool {
+        let mut names = pointer.split('/').skip(1).map(unescape);
+        let mut nodes = std::iter::successors(Some(node), |it| {
+            it.as_map()?.get(&names.next()?).map(|child| &**child)
+        });
+        self == Secrets::AsHashes || !nodes.any(TreeNode::is_sealed)
+    }
+}
+
 /// Checks the value at `covered`, if there is one, however long that takes.
 pub(super) fn check(
     tree: &ConfigTree,
     covered: &ConfigPath,
     schema: &Arc<Value>,
+    secrets: Secrets,
 ) -> Result<(), Violation> {
     let Some(node) = tree.get(covered) else { return Ok(()) };
-    checker_for(tree, covered, schema).check(covered, node, Phase::Apply)
+    checker_for(tree, covered, schema).check(covered, node, secrets, Phase::Apply)
 }
 
 /// Returns the verdict on the value at `covered`, unless the check exceeds a limit.
@@ -63,13 +90,63 @@ pub fn check_bounded(
     tree: &ConfigTree,
     covered: &ConfigPath,
     schema: &Arc<Value>,
+    secrets: Secrets,
 ) -> Result<Result<(), Violation>, Exceeded> {
     let Some(node) = tree.get(covered) else { return Ok(Ok(())) };
     let checker = checker_for(tree, covered, schema);
     checker
         .budget
         .get_or_init(|| Budget::of(&checker.rules))
-        .run(|| checker.check(covered, node, Phase::Plan))
+        .run(|| checker.check(covered, node, secrets, Phase::Plan))
+}
+
+/// Checks secrets in clear against the rules that any schema has for their paths, because nothing
+/// can once they are encrypted. Writing them has turned `before` into `after`.
+pub fn check_secrets(
+    before: &ConfigTree,
+    after: &ConfigTree,
+    secrets: &BTreeMap<ConfigPath, Value>,
+) -> Result<(), Violation> {
+    let mark = json!({"secret": true});
+    let mut by_schema = BTreeMap::new();
+    for (place, secret) in secrets {
+        for (covered, schema) in overlapping_schemas(after, place) {
+            if covered.covers(place) && *schema != mark {
+                by_schema.entry(covered).or_insert((schema, Vec::new())).1.push((place, secret));
+            }
+        }
+    }
+    let places = BTreeSet::from_iter(secrets.keys().cloned());
+    for (covered, (schema, own)) in by_schema {
+        let Some(node) = after.get(&covered) else { continue };
+        let checker = checker_for(after, &covered, &schema);
+        let hashed = match checker.compiled {
+            Some(_) => checker.prune(vec![&checker.rules], before.get(&covered), node),
+            None => node.to_redacted_value(),
+        };
+        let mut value = hashed.clone();
+        for (place, secret) in own {
+            let names = place.segments().skip(covered.depth());
+            *names.fold(&mut value, |map, name| &mut map[&*name]) = secret.clone();
+        }
+        let whole =
+            checker.whole.get_or_init(|| Some((Compiled::new(&schema)?, Budget::of(&schema))));
+        let (compiled, budget) = whole.as_ref().ok_or_else(|| invalid_schema_error(&covered))?;
+        let path_of = |pointer: &str| ConfigPath::from_unchecked(&format!("{covered}{pointer}"));
+        // A rule such as `anyOf` fails at a map above the secret. What fails with the hashes too
+        // is left to the check of the stored values, because the job may still mend it.
+        let with_hashes = LazyCell::new(|| compiled.places_of_violations(&hashed));
+        let counts = |it: &str| path_of(it).is_within(&places) || !with_hashes.contains(it);
+        let found = budget
+            .run(|| compiled.first_violation(&value, &counts))
+            .map_err(|limit| limit_error(&covered, limit))?;
+        if let Some(found) = found {
+            let (rule, expected) = (found.rule, found.expected_of_secret);
+            let why = format!("the secret does not pass its schema at {rule}: {expected}");
+            return Err(Violation { at: path_of(&found.value_path).to_string(), why });
+        }
+    }
+    Ok(())
 }
 
 fn checker_for(tree: &ConfigTree, covered: &ConfigPath, schema: &Arc<Value>) -> Arc<Checker> {
@@ -94,7 +171,10 @@ struct Checker {
     /// `None` if every check must be whole.
     compiled: Option<Compiled>,
     budget: OnceLock<Budget>,
-    passed: Mutex<Option<Arc<TreeNode>>>,
+    /// For each kind of [`Secrets`].
+    passed: [Mutex<Option<Arc<TreeNode>>>; 2],
+    /// The schema with the rules of its secrets.
+    whole: OnceLock<Option<(Compiled, Budget)>>,
 }
 
 /// Whether `value` or anything in it passes the test.
@@ -117,21 +197,35 @@ impl Checker {
                 || part["$ref"].as_str().is_some_and(|uri| !uri.starts_with('#'))
         };
         let compiled = if any_part(&rules, &is_unusual) { None } else { Compiled::new(&rules) };
-        Checker { schema, rules, compiled, budget: OnceLock::new(), passed: Mutex::default() }
+        let (budget, passed, whole) = Default::default();
+        Checker { schema, rules, compiled, budget, passed, whole }
     }
 
-    fn check(&self, at: &ConfigPath, node: &Arc<TreeNode>, phase: Phase) -> Result<(), Violation> {
+    fn check(
+        &self,
+        at: &ConfigPath,
+        node: &Arc<TreeNode>,
+        secrets: Secrets,
+        phase: Phase,
+    ) -> Result<(), Violation> {
+        let counts = |pointer: &str| secrets.counts(node, pointer);
         if let Some(compiled) = &self.compiled {
-            let passed = self.passed.lock().clone();
-            let part = self.prune(vec![&self.rules], passed.as_ref(), node);
-            if compiled.accepts(&part) {
+            let passed = &self.passed[secrets as usize];
+            let last = passed.lock().clone();
+            let part = self.prune(vec![&self.rules], last.as_ref(), node);
+            let has_passed =
+                match secrets == Secrets::PassedOver && any_part(&part, &is_hidden_secret) {
+                    true => compiled.first_violation(&part, &counts).is_none(),
+                    false => compiled.accepts(&part),
+                };
+            if has_passed {
                 if !any_part(&part, &|it| it.as_f64().is_some_and(|it| it.abs() >= EXACT_BELOW)) {
-                    *self.passed.lock() = Some(node.clone());
+                    *passed.lock() = Some(node.clone());
                 }
                 return Ok(());
             }
         }
-        check_against_schema(at, &self.schema, &node.to_redacted_value(), phase)
+        check_against_schema(at, &self.schema, &node.to_redacted_value(), &counts, phase)
     }
 
     /// `schemas` has all that apply to `node`, and may have more.

@@ -71,6 +71,19 @@ impl StoredSchema {
 
 /// The schemas registered at, above or below `at`, in the order of their paths.
 pub fn overlapping_schemas(tree: &ConfigTree, at: &ConfigPath) -> Vec<PathSchema> {
+    overlapping(tree, at).into_iter().map(|schema| schema.parse()).collect()
+}
+
+/// How many of those there are, and the revision of the newest.
+pub(super) fn count_and_revision(tree: &ConfigTree, at: &ConfigPath) -> (usize, u64) {
+    // The index keeps the node of a schema that was removed and set again with the same text.
+    let stored =
+        |it: &&Arc<StoredSchema>| tree.revision_at(&path(&["schemas", it.covered.as_str()]));
+    let all = overlapping(tree, at);
+    (all.len(), all.iter().filter_map(stored).max().unwrap_or(0))
+}
+
+fn overlapping<'a>(tree: &'a ConfigTree, at: &ConfigPath) -> Vec<&'a Arc<StoredSchema>> {
     let Some(section) = tree.get_by_segments(&["schemas"]).and_then(|node| node.as_map()) else {
         return Vec::new();
     };
@@ -78,7 +91,7 @@ pub fn overlapping_schemas(tree: &ConfigTree, at: &ConfigPath) -> Vec<PathSchema
     let by_path = tree.schemas.0.get_or_init(build);
     let above = at.ancestors().filter_map(|path| by_path.get(&path)).chain(by_path.get(at));
     let below = by_path.range(at.descendant_range()).map(|(_, schema)| schema);
-    above.chain(below).map(|schema| schema.parse()).collect()
+    above.chain(below).collect()
 }
 
 /// The schemas of `tree` that these changes have set, or whose values they have touched.

@@ -1,17 +1,19 @@
 //! A job function's transaction on the configuration. It records reads and buffers writes, and
 //! yields a [`JobFunctionResult`].
 
-use super::diff;
 use super::path::ConfigPath;
 use super::tree::{self, ConfigTree, TreeError};
 use super::validation::{Phase, Violation};
+use super::{diff, schema_index};
+use crate::feature_level::OWN_MARKS;
+use crate::job::path_lock::PathLock;
 use crate::membership::MemberChange;
 use crate::raft_proposal::{
-    ConfigReadSetEntry, JobFunctionResult, JobOutputSecretRef, PlannedStateWrite,
+    ConfigReadSetEntry, JobFunctionResult, JobOutputSecretRef, PlannedStateWrite, ReadCondition,
 };
 use crate::replicated_state::State;
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::Change;
@@ -24,6 +26,9 @@ pub struct Transaction {
     base: Arc<State>,
     config: ConfigTree,
     reads: BTreeMap<String, Option<u64>>,
+    /// The paths on whose schemas the job depends.
+    schema_reads: BTreeSet<String>,
+    size_limits: Vec<ReadCondition>,
     writes: Vec<PlannedStateWrite>,
     derived: Vec<JobOutputSecretRef>,
     warnings: Vec<String>,
@@ -37,6 +42,8 @@ impl Transaction {
             config: base.config.clone(),
             base,
             reads: BTreeMap::new(),
+            schema_reads: BTreeSet::new(),
+            size_limits: Vec::new(),
             writes: Vec::new(),
             derived: Vec::new(),
             warnings: Vec::new(),
@@ -79,6 +86,39 @@ impl Transaction {
     fn record_read(&mut self, path: &ConfigPath) {
         let revision = self.base.config.revision_at(path);
         self.reads.entry(path.as_str().to_owned()).or_insert(revision);
+    }
+
+    /// Makes the plan stale if a schema at, above or below `path` changes.
+    pub fn depend_on_schemas(&mut self, path: &ConfigPath) {
+        match self.base.feature_level {
+            OWN_MARKS.. => drop(self.schema_reads.insert(path.to_string())),
+            _ => self.record_read(&ConfigPath::root().child("schemas")),
+        }
+    }
+
+    /// Makes the plan stale if other jobs add more than `room` bytes to these paths.
+    pub fn depend_on_room(&mut self, paths: &BTreeSet<ConfigPath>, room: usize) {
+        if self.base.feature_level < OWN_MARKS {
+            return paths.iter().for_each(|path| self.record_read(path));
+        }
+        let paths = Vec::from_iter(paths.iter().map(ConfigPath::to_string));
+        let bytes = size_of_paths(&self.base.config, &paths).saturating_add(room);
+        self.size_limits.push(ReadCondition::Within { paths, bytes });
+    }
+
+    fn read_set(&self) -> Vec<ConfigReadSetEntry> {
+        let entry =
+            |path: &str, seen, only| ConfigReadSetEntry { path: path.to_owned(), seen, only };
+        // Many paths become few, by the rule by which a job locks them.
+        let covering = PathLock::covering(self.schema_reads.iter().map(String::as_str));
+        let schemas = covering.iter().map(|lock| {
+            let at = ConfigPath::from_unchecked(&lock.path);
+            let (count, revision) = schema_index::count_and_revision(&self.base.config, &at);
+            ReadCondition::SameSchemas { path: at.to_string(), count, revision }
+        });
+        let whole = self.reads.iter().map(|(path, seen)| entry(path, *seen, None));
+        let sizes = self.size_limits.iter().map(|it| entry("app", None, Some(it.clone())));
+        whole.chain(schemas.map(|it| entry("schemas", None, Some(it)))).chain(sizes).collect()
     }
 
     /// Returns the value at `path`, with each secret replaced by its digest. The read is recorded
@@ -210,8 +250,7 @@ impl Transaction {
         error: Option<String>,
         output: Option<Value>,
     ) -> JobFunctionResult {
-        let reads =
-            self.reads.into_iter().map(|(path, seen)| ConfigReadSetEntry { path, seen }).collect();
+        let reads = self.read_set();
         let ok = outcome == Outcome::Ok;
         JobFunctionResult {
             base_revision: self.base.revision,
@@ -240,6 +279,23 @@ impl Transaction {
     /// Converts the transaction into the result of an unsuccessful job, and discards the writes.
     pub fn into_failed_plan(self, outcome: Outcome, error: String) -> JobFunctionResult {
         self.into_plan(outcome, Some(error), None)
+    }
+}
+
+fn size_of_paths(config: &ConfigTree, paths: &[String]) -> usize {
+    let nodes = paths.iter().filter_map(|path| config.get(&ConfigPath::from_unchecked(path)));
+    nodes.map(|node| node.size_bytes()).sum()
+}
+
+impl ReadCondition {
+    pub(crate) fn holds_in(&self, config: &ConfigTree) -> bool {
+        match self {
+            ReadCondition::SameSchemas { path, count, revision } => {
+                let at = ConfigPath::from_unchecked(path);
+                schema_index::count_and_revision(config, &at) == (*count, *revision)
+            }
+            ReadCondition::Within { paths, bytes } => size_of_paths(config, paths) <= *bytes,
+        }
     }
 }
 

@@ -5,19 +5,19 @@
 //! authoritative. Only the changed sections are validated. Violations are found in path order.
 
 use super::path::{ConfigPath, path};
-use super::schema_index::{PathSchema, affected_schemas, overlapping_schemas};
+use super::schema_check::{self, Secrets};
+use super::schema_index::{affected_schemas, overlapping_schemas};
 use super::sections;
 use super::tree::{ConfigTree, TreeNode};
-use crate::feature_level::{API_TOKENS, OWN_SCHEMAS, SITE_SAFETY};
+use crate::feature_level::{API_TOKENS, OWN_MARKS, OWN_SCHEMAS, SITE_SAFETY};
 use crate::replicated_state::UserPasswordCredential;
 use imbl::OrdMap;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use tiebeam_proto::path::escape;
 use tiebeam_proto::record::Change;
 pub use tiebeam_schema::keywords;
-use tiebeam_schema::{JsonSchemaViolation, limits};
+use tiebeam_schema::{Compiled, limits};
 
 /// Groups that exist from the first revision on, with their ids.
 pub const BUILT_IN_GROUPS: [(&str, i64); 8] = [
@@ -258,10 +258,11 @@ fn check_app_section(
     if phase == Phase::Apply && level < OWN_SCHEMAS && changes.iter().any(changes_schemas) {
         schemas.extend(overlapping_schemas(tree, &ConfigPath::root()));
     }
+    let secrets = if level < OWN_MARKS { Secrets::AsHashes } else { Secrets::PassedOver };
     for (covered, schema) in schemas {
         match phase {
-            Phase::Apply => super::schema_check::check(tree, &covered, &schema)?,
-            Phase::Plan => super::schema_check::check_bounded(tree, &covered, &schema)
+            Phase::Apply => schema_check::check(tree, &covered, &schema, secrets)?,
+            Phase::Plan => schema_check::check_bounded(tree, &covered, &schema, secrets)
                 .map_err(|limit| limit_error(&covered, limit))??,
         }
     }
@@ -274,7 +275,7 @@ pub fn check_schema_limits(at: &ConfigPath, schema: &Value) -> Result<(), Violat
     limits::check(schema).map_err(|limit| limit_error(at, limit))
 }
 
-fn limit_error(at: &ConfigPath, limit: limits::Exceeded) -> Violation {
+pub(super) fn limit_error(at: &ConfigPath, limit: limits::Exceeded) -> Violation {
     let why = match limit {
         limits::Exceeded::Steps => format!(
             "the check against its schema takes more than {} steps: give a smaller or flatter \
@@ -307,25 +308,26 @@ pub fn check_schema(at: &ConfigPath, schema: &Value) -> Result<(), Violation> {
     let checked = tiebeam_schema::check_schema(schema);
     checked
         .and_then(|()| tiebeam_schema::check_schema(&allow_any_value_for_secrets(schema)))
-        .map_err(invalid_schema_error(at))
+        .map_err(|_| invalid_schema_error(at))
 }
 
-fn invalid_schema_error(
-    at: &ConfigPath,
-) -> impl Fn(tiebeam_schema::InvalidJsonSchema) -> Violation {
-    move |_| violation(at, "its schema is not a valid JSON Schema")
+pub(super) fn invalid_schema_error(at: &ConfigPath) -> Violation {
+    violation(at, "its schema is not a valid JSON Schema")
 }
 
-/// Validates a value against a schema. Subschemas that are marked as secret accept any value here,
-/// because the value holds only the placeholder `{"secret": …}` in place of each encrypted secret.
+/// Validates the places of a value that `counts` against a schema. Subschemas that are marked as
+/// secret accept any value here, because the value holds only the placeholder `{"secret": …}` in
+/// place of each encrypted secret.
 pub(super) fn check_against_schema(
     at: &ConfigPath,
     schema: &Value,
     value: &Value,
+    counts: &dyn Fn(&str) -> bool,
     phase: Phase,
 ) -> Result<(), Violation> {
-    let found = tiebeam_schema::first_schema_violation(&allow_any_value_for_secrets(schema), value);
-    let Some(found) = found.map_err(invalid_schema_error(at))? else { return Ok(()) };
+    let compiled = Compiled::new(&allow_any_value_for_secrets(schema));
+    let found = compiled.ok_or_else(|| invalid_schema_error(at))?.first_violation(value, counts);
+    let Some(found) = found else { return Ok(()) };
     let why = format!("does not pass its schema at {}", found.rule);
     let is_secret =
         value.pointer(&found.value_path).is_some_and(tiebeam_proto::record::is_hidden_secret);
@@ -336,68 +338,6 @@ pub(super) fn check_against_schema(
         Phase::Plan => format!("{why}: {}", found.expected),
     };
     Err(Violation { at: format!("{at}{}", found.value_path), why })
-}
-
-/// Validates a plaintext secret for the path `place` against the schemas that mark that path as
-/// secret. Call this before encrypting the secret, because nothing can validate it afterwards.
-pub fn check_secret_against_schemas(
-    schemas: &[PathSchema],
-    place: &ConfigPath,
-    secret: &Value,
-) -> Result<(), Violation> {
-    for (covered, schema) in schemas {
-        let pointer =
-            covered.covers(place).then(|| secret_schema_pointer(schema, covered, place)).flatten();
-        if let Some(pointer) = pointer {
-            check_subschema(place, schema, &pointer, secret)?;
-        }
-    }
-    Ok(())
-}
-
-/// Returns the JSON pointer to the subschema that marks the configuration path `place` as secret.
-/// `covered` is the path for which `schema` is registered.
-fn secret_schema_pointer(
-    schema: &Value,
-    covered: &ConfigPath,
-    place: &ConfigPath,
-) -> Option<String> {
-    let mut part = schema;
-    let mut pointer = String::new();
-    for name in place.segments().skip(covered.depth()) {
-        match part["properties"].get(&*name) {
-            Some(below) => {
-                let name = escape(&name);
-                (part, pointer) = (below, format!("{pointer}/properties/{name}"));
-            }
-            None => {
-                part = part.get("additionalProperties")?;
-                pointer.push_str("/additionalProperties");
-            }
-        }
-    }
-    is_secret(part).then_some(pointer)
-}
-
-/// Validates a value against the subschema at `pointer`. References resolve against the entire
-/// schema.
-fn check_subschema(
-    at: &ConfigPath,
-    schema: &Value,
-    pointer: &str,
-    value: &Value,
-) -> Result<(), Violation> {
-    let found = tiebeam_schema::first_subschema_violation(schema, pointer, value)
-        .map_err(|limit| limit_error(at, limit))?;
-    match found.map_err(invalid_schema_error(at))? {
-        None => Ok(()),
-        Some(JsonSchemaViolation {
-            value_path: place, rule, expected_of_secret: expected, ..
-        }) => Err(Violation {
-            at: format!("{at}{place}"),
-            why: format!("the secret does not pass its schema at {pointer}{rule}: {expected}"),
-        }),
-    }
 }
 
 /// Whether a schema marks its value as a secret: `"secret": true` or `"writeOnly": true`.
@@ -482,7 +422,8 @@ mod tests {
         let at = path(&["app", "x"]);
         let schema = json!({"type": "object", "properties": {"n": {"type": "integer"}}});
         let error =
-            check_against_schema(&at, &schema, &json!({"n": "canary"}), Phase::Plan).unwrap_err();
+            check_against_schema(&at, &schema, &json!({"n": "canary"}), &|_| true, Phase::Plan)
+                .unwrap_err();
         assert_eq!(error.at, "app/x/n");
         assert!(!error.to_string().contains("canary"), "{error}");
     }
@@ -497,11 +438,13 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_checked_by_the_schema_that_marks_it() {
+    fn a_secret_is_checked_in_clear_by_each_rule_for_its_path() {
         let schema = json!({
             "$defs": {"long": {"minLength": 8}},
             "properties": {"my key~/é": {"secret": true, "type": "string", "$ref": "#/$defs/long"}},
+            "patternProperties": {"^key": {"$ref": "#/$defs/long"}},
             "additionalProperties": {"properties": {"pin": {"writeOnly": true, "type": "integer"}}},
+            "required": ["another"],
         });
         check_schema(&path(&["app"]), &schema).unwrap();
         let stored = Value::String(schema.to_string());
@@ -511,11 +454,15 @@ mod tests {
             (at(&["app", "my key~/é"]), json!("canary-canary"), None),
             (at(&["app", "my key~/é"]), json!("canary"), Some("minLength")),
             (at(&["app", "my key~/é"]), json!(4_711), Some("/type")),
+            (at(&["app", "key1"]), json!("canary-canary"), None),
+            (at(&["app", "key1"]), json!("canary"), Some("minLength")),
             (at(&["app", "db", "pin"]), json!(4_711), None),
             (at(&["app", "db", "pin"]), json!("canary"), Some("/properties/pin/type")),
         ] {
+            let sealed = crate::config::tree::encode_sealed_secret("", "sha256:00");
+            let after = tree.set(&place, &sealed, 2).unwrap();
             let found =
-                check_secret_against_schemas(&overlapping_schemas(&tree, &place), &place, &secret)
+                schema_check::check_secrets(&tree, &after, &[(place.clone(), secret)].into())
                     .map_err(|wrong| wrong.to_string());
             let text = found.err().unwrap_or_default();
             assert_eq!(text.is_empty(), wrong.is_none(), "{place}: {text}");

@@ -13,6 +13,8 @@ pub struct ValueAccess<'a> {
     pub param: &'static str,
     /// Whether the given values are merged into the stored ones, which is a right of its own.
     pub merges: bool,
+    /// Whether a null among the given values deletes its key.
+    pub null_removes: bool,
 }
 
 impl<'a> ValueAccess<'a> {

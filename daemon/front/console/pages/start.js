@@ -20,7 +20,10 @@ const OPEN_FIELDS = 2;
 /** Optional parameters that most calls have. */
 const USUAL_FIELDS = ["password", "devices", "paths", "for_s", "batch"];
 /** The parameters that the form sets itself. @type {Record<string, string[]>} */
-const OWN_FIELDS = { config_set: ["secrets", "plain", "as_text"], firmware_update: ["unseen"] };
+const OWN_FIELDS = {
+  config_set: ["secrets", "plain", "recheck", "as_text"],
+  firmware_update: ["unseen"],
+};
 
 const CONFIRM_FIELD = html`<div class="field">
   <label for="confirm">Confirm within</label

@@ -2,7 +2,7 @@
 
 use super::config_delete;
 use crate::framework::params::{Strings, params};
-use crate::shared::app_config_writes::{refuse_sealed_secret_key, write_value_sealing_secrets};
+use crate::shared::app_config_writes::{refuse_sealed_secret_key, setting, write_values};
 use crate::shared::config_path_permits::revealable_paths;
 use crate::shared::secret_answers;
 use crate::shared::value_jobs::{self, WritesValues};
@@ -26,6 +26,8 @@ params! { struct Args<'a> {
     expect: Option<&'a Params> = optional(Dict);
     secrets: Strings<'a> = secret_answers::Args::secrets;
     plain: Strings<'a> = secret_answers::Args::plain;
+    recheck: bool = secret_answers::Args::recheck;
+    remove_secrets: bool = secret_answers::Args::remove_secrets;
 }}
 
 fn parse(text: &str) -> ConfigPath {
@@ -40,7 +42,7 @@ impl WritesValues for Args<'_> {
             delete: args.delete.iter().map(parse).collect(),
             read: args.expect.into_iter().flatten().map(|(at, _)| parse(at)).collect(),
             param: Args::set.name,
-            merges: false,
+            ..ValueAccess::default()
         }
     }
 }
@@ -125,16 +127,12 @@ async fn config_change(run: Run) -> Result<Value, JobError> {
         return Err(JobError::caused(FailureCause::IndexDiffers, conflicts.join("; ")));
     }
     access.delete.iter().try_for_each(|path| config_delete::delete(&run, path))?;
-    let revealable = revealable_paths(&run);
     secret_answers::store(&run, &access, || {
-        for (path, value) in access.given() {
-            refuse_sealed_secret_key(value)?;
-            write_value_sealing_secrets(&run, &path, value.clone(), &revealable)?;
-            if !value.is_object() {
-                run.set_number_types(&path, value)?;
-            }
-        }
-        Ok(())
+        let given = access.given();
+        given.iter().try_for_each(|(_, value)| refuse_sealed_secret_key(value))?;
+        write_values(&run, &setting(given.clone()), &revealable_paths(&run))?;
+        let mut leaves = given.iter().filter(|(_, value)| !value.is_object());
+        leaves.try_for_each(|(path, value)| run.set_number_types(path, value))
     })?;
     Ok(json!(run.config_changes()))
 }

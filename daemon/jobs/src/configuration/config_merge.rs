@@ -32,12 +32,15 @@ params! { struct Args<'a> {
     nulls: Option<&'a str> = optional(Line);
     secrets: Strings<'a> = secret_answers::Args::secrets;
     plain: Strings<'a> = secret_answers::Args::plain;
+    recheck: bool = secret_answers::Args::recheck;
+    remove_secrets: bool = secret_answers::Args::remove_secrets;
 }}
 
 impl WritesValues for Args<'_> {
     fn access<'a>(_: &ConfigTree, params: &'a Params) -> ValueAccess<'a> {
-        let Args { path, value, .. } = Args::read(params);
-        ValueAccess { merges: true, ..ValueAccess::setting(path, value) }
+        let Args { path, value, nulls, .. } = Args::read(params);
+        let null_removes = nulls != Some("keep");
+        ValueAccess { merges: true, null_removes, ..ValueAccess::setting(path, value) }
     }
 }
 

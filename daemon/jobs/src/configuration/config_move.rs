@@ -10,10 +10,10 @@ use crate::shared::secret_marks::{
 use crate::shared::value_jobs::{self, WritesValues};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use tiebeam_core::config::schema_check::check_secrets;
 use tiebeam_core::config::schema_index::overlapping_schemas;
 use tiebeam_core::config::tree::sealed_ciphertext;
-use tiebeam_core::config::validation::check_secret_against_schemas;
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::job::value_access::ValueAccess;
@@ -90,9 +90,10 @@ impl Args {
     }
 }
 
-/// Takes along the schemas at and below `from`. Their marks also stay there.
+/// Takes along the schemas at and below `from`, and returns their new paths. Their marks also stay
+/// at the old ones.
 fn move_schemas(run: &Run, args: &Args) -> Result<Vec<ConfigPath>, JobError> {
-    let (config, mut schemas) = (run.config(), Schemas::new());
+    let (state, config, mut schemas) = (run.state(), run.config(), Schemas::new());
     for (source, schema) in run.schemas(&args.from).into_iter().filter(|it| args.from.covers(&it.0))
     {
         let target = args.target_of(&source);
@@ -110,20 +111,24 @@ fn move_schemas(run: &Run, args: &Args) -> Result<Vec<ConfigPath>, JobError> {
                      config schema set {target} schema: null`"
                 )));
             }
-            schemas.insert(source.clone(), with_marks(&config, &source, None, Removal::Ignored));
+            schemas.insert(source.clone(), with_marks(&state, &source, None, Removal::Ignored));
         } else if let Some(present) = present {
             moved = present;
             secret_marks::inherit(&mut moved, &schema, Removal::Ignored);
         }
-        schemas.insert(target.clone(), with_marks(&config, &target, Some(moved), Removal::Ignored));
+        schemas.insert(target.clone(), with_marks(&state, &target, Some(moved), Removal::Ignored));
     }
     secret_marks::write(run, &schemas)?;
-    Ok(schemas.into_keys().collect())
+    Ok(schemas.into_keys().filter(|at| args.to.covers(at)).collect())
 }
 
-/// Checks that each secret stays one and fits its new path, and that each value in clear stays in
-/// clear. `value` is redacted.
-fn move_secrets(run: &Run, args: &Args, value: &Value) -> Result<Vec<ConfigPath>, JobError> {
+/// Checks that each secret stays one, and that each value in clear stays in clear. `value` is
+/// redacted. Returns the secrets that meet new rules, by their new paths.
+fn move_secrets(
+    run: &Run,
+    args: &Args,
+    value: &Value,
+) -> Result<BTreeMap<ConfigPath, Value>, JobError> {
     let before = &run.state().config;
     let sources = sealed_paths(before, &args.from);
     let targets = Vec::from_iter(sources.iter().map(|source| args.target_of(source)));
@@ -137,7 +142,8 @@ fn move_secrets(run: &Run, args: &Args, value: &Value) -> Result<Vec<ConfigPath>
     }
     let own = permitted_paths(run, "config_set");
     secret_marks::write(run, &secret_marks::schemas_with(run, None, &targets, own.as_ref())?)?;
-    let (config, revealable) = (run.config(), revealable_paths(run));
+    let (config, revealable, mut unchecked) =
+        (run.config(), revealable_paths(run), BTreeMap::new());
     for (source, target) in sources.iter().zip(&targets) {
         let is_new =
             !rules_for_secret(&config, target).is_subset(&rules_for_secret(before, source));
@@ -153,17 +159,16 @@ fn move_secrets(run: &Run, args: &Args, value: &Value) -> Result<Vec<ConfigPath>
         }
         let stored = before.get(source).map(|node| node.to_sealed_value()).unwrap_or_default();
         if let Some(sealed) = sealed_ciphertext(&stored).filter(|_| is_new) {
-            let secret = run.secrets().open(sealed)?;
-            check_secret_against_schemas(&run.schemas(target), target, &secret)?;
+            unchecked.insert(target.clone(), run.secrets().open(sealed)?);
         }
     }
-    Ok(targets)
+    Ok(unchecked)
 }
 
 fn config_move(run: &Run) -> Result<Value, JobError> {
     let args = Args::read(run.params());
     let Args { from, to } = &args;
-    run.depend_on(&ConfigPath::root().child("schemas"));
+    [from, to].into_iter().for_each(|at| run.depend_on_schemas(at));
     let Some(value) = run.get_config(from) else {
         return Err(JobError::caused(FailureCause::Absent, format!("{NOTHING_AT}{from}")));
     };
@@ -171,12 +176,18 @@ fn config_move(run: &Run) -> Result<Value, JobError> {
         return Err(JobError::Declined(format!("{to} exists already: delete it first")));
     }
     check_path_lengths(to.as_str().len(), &value)?;
-    let marked = [move_schemas(run, &args)?, move_secrets(run, &args, &value)?].concat();
-    check_size_of_marks(run, &["config_set"], &marked)?;
+    let schemas = move_schemas(run, &args)?;
+    let unchecked = move_secrets(run, &args, &value)?;
     let stored = run.config().get(from).map(|node| node.to_sealed_value()).unwrap_or_default();
     run.remove_config(from)?;
     run.set_config(to, stored)?;
     run.set_number_types(to, &value)?;
+    check_secrets(&run.state().config, &run.config(), &unchecked)?;
+    check_size_of_marks(
+        run,
+        &["config_set"],
+        &[schemas, sealed_paths(&run.config(), to)].concat(),
+    )?;
     restored_secrets::warn_of_old_keys(run);
     Ok(json!(run.config_changes()))
 }

@@ -108,13 +108,13 @@ async fn config_schema_set(run: Run) -> Result<Value, JobError> {
             if secret_marks::stored_at(&config, &args.path).is_none() {
                 run.warn(format!("there was no schema for {}", args.path));
             }
-            secret_marks::replacing(&config, [(args.path, None)].into())
+            secret_marks::replacing(&run.state(), [(args.path, None)].into())
         }
         Some(schema) => {
             check_schema(&args.path, schema)?;
             check_keywords(schema)?;
             let schema = checking_formats(schema.clone());
-            secret_marks::replacing(&config, [(args.path, Some(schema))].into())
+            secret_marks::replacing(&run.state(), [(args.path, Some(schema))].into())
         }
         None => {
             let permitted = permitted_paths(&run, MARK_SECRETS);

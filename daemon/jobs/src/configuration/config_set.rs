@@ -2,7 +2,7 @@
 
 use crate::framework::params::{Strings, params};
 use crate::shared::app_config_writes::{
-    check_app_path, check_expected_revision, refuse_sealed_secret_key, write_value_sealing_secrets,
+    check_app_path, check_expected_revision, refuse_sealed_secret_key, setting, write_values,
 };
 use crate::shared::config_path_permits::revealable_paths;
 use crate::shared::value_jobs::{self, WritesValues};
@@ -25,6 +25,8 @@ params! { struct Args<'a> {
     expect_revision: Option<i64> = optional(Int);
     secrets: Strings<'a> = secret_answers::Args::secrets;
     plain: Strings<'a> = secret_answers::Args::plain;
+    recheck: bool = secret_answers::Args::recheck;
+    remove_secrets: bool = secret_answers::Args::remove_secrets;
     /// keep none of the old secrets of this path, so that no undo brings a leaked one back
     forget_old: bool = optional(Bool);
     as_text: bool = key_writes::Args::as_text;
@@ -46,13 +48,15 @@ pub(crate) static JOB: Job = Job {
             the path was in that revision (0 means that the path must not exist). A value \
             is encrypted if its path is in `secrets`, is marked as secret, or has a secret. A new \
             value that looks like a secret is refused unless it is encrypted or `plain`. A secret \
-            is left unchanged if you pass the salted hash that `config_get` shows. Returns the \
-            diff.",
+            is left unchanged if you pass the salted hash that `config_get` shows. A map that \
+            lacks a stored secret is refused without `remove_secrets`. Returns the diff.",
         params: Args::PARAMS,
         examples: &[r#"{"path": "app/web/port", "value": 8080}"#],
-        state_check: |state, _, params| {
-            key_writes::check_call(state, params)?;
-            secret_answers::check_values(state, params, &Args::access(&state.config, params))
+        state_check: |state, caller, params| {
+            let access = Args::access(&state.config, params);
+            let checked = key_writes::check_call(state, params)
+                .and_then(|()| secret_answers::check_values(state, params, &access));
+            checked.map_err(|error| key_writes::explain_secret(state, caller, params, error))
         },
         precheck: check_app_path,
         may_overwrite,
@@ -81,8 +85,8 @@ async fn config_set(run: Run) -> Result<Value, JobError> {
         args.value.cloned().unwrap_or(Value::Null)
     };
     refuse_sealed_secret_key(&value)?;
-    let leaf = (!value.is_object()).then(|| value.clone());
-    let write = || write_value_sealing_secrets(&run, &path, value, &revealable_paths(&run));
+    let writes = setting(vec![(path.clone(), &value)]);
+    let write = || write_values(&run, &writes, &revealable_paths(&run));
     let access = ValueAccess::setting(path.clone(), args.value);
     key_writes::check_size(&run, secret_answers::store(&run, &access, write))?;
     if args.forget_old {
@@ -90,8 +94,8 @@ async fn config_set(run: Run) -> Result<Value, JobError> {
     }
     let is_typed =
         run.environment().own_job().is_none_or(|job| run.state().has_number_types_of(job.sequence));
-    if is_typed && let Some(leaf) = &leaf {
-        run.set_number_types(&path, leaf)?;
+    if is_typed && !value.is_object() {
+        run.set_number_types(&path, &value)?;
     }
     Ok(json!(run.config_changes()))
 }

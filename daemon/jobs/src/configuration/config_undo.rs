@@ -7,10 +7,11 @@ use crate::configuration::rollback_rules;
 use crate::framework::error::list_some;
 use crate::framework::params::params;
 use crate::shared::config_path_permits::{covering_permits, permitted_paths};
-use crate::shared::secret_marks::{self, undoable_changes};
+use crate::shared::secret_marks;
 use crate::shared::template_changes::{
     changed_templates, check_files_are_free, retract_files, with_config,
 };
+use crate::shared::undone_marks::{take_back_plain, undoable_changes};
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
@@ -152,6 +153,7 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
     if run.config_changes().is_empty() {
         return Err(nothing_to_undo(&run, revision, &left_out));
     }
+    take_back_plain(&run, &record)?;
     if record.change.iter().any(|change| change.path.starts_with(templates::SECTION)) {
         let restored = with_config(&run.state(), run.config());
         for (name, template) in changed_templates(&run.state(), &restored) {

@@ -5,6 +5,7 @@ use super::config_schema_set::plaintext_secret_paths;
 use super::waiting_changes::{may_confirm, may_revert, may_see};
 use crate::framework::params::params;
 use crate::shared::reverts::find_revert;
+use crate::shared::{secret_marks, undone_marks};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -124,6 +125,9 @@ async fn config_revert(run: Run) -> Result<Value, JobError> {
             }
         }
     }
+    if let Some(record) = run.history().job_record(job_id(run.params())) {
+        undone_marks::take_back_plain(&run, &record)?;
+    }
     seal_newly_marked_values(&run)?;
     run.use_undo_reserve();
     crate::shared::template_changes::retract_files(&run, revision.unwrap_or(run.state().revision));
@@ -132,8 +136,8 @@ async fn config_revert(run: Run) -> Result<Value, JobError> {
 
 /// A revert can bring a clear value back to a marked path, or a mark back to a clear value.
 fn seal_newly_marked_values(run: &Run) -> Result<(), JobError> {
-    run.depend_on(&ConfigPath::root().child("schemas"));
     let changes = run.config_changes();
+    secret_marks::depend_on_marks(run, &changes);
     let before = affected_schemas(&run.state().config, &changes);
     for (covered, schema) in affected_schemas(&run.config(), &changes) {
         // A value that the revert does not touch may be somebody else's.

@@ -44,9 +44,9 @@ pub(crate) fn finish_rollback(run: &Run, left_out: Vec<String>) -> Result<Value,
 /// A final safety check. Fails if a restored schema, or a schema of a restored value, marks a
 /// plaintext value as secret.
 fn refuse_plaintext_secrets(run: &Run) -> Result<(), JobError> {
-    run.depend_on(&path(&["schemas"]));
-    let config = run.config();
-    for (covered, schema) in affected_schemas(&config, &run.config_changes()) {
+    let (config, changes) = (run.config(), run.config_changes());
+    secret_marks::depend_on_marks(run, &changes);
+    for (covered, schema) in affected_schemas(&config, &changes) {
         let stored = ["schemas", covered.as_str()];
         if config.get_by_segments(&stored) != run.state().config.get_by_segments(&stored) {
             // Add the config path that this restored schema covers to the job's read set, so that a
@@ -146,7 +146,7 @@ fn restore_schemas(
     let restored = differing.map(|name| {
         let (covered, old) =
             (ConfigPath::from_unchecked(name), secret_marks::parse(then.get(name)));
-        let schema = with_marks(&run.state().config, &covered, old, Removal::Ignored);
+        let schema = with_marks(&run.state(), &covered, old, Removal::Ignored);
         (covered, schema)
     });
     secret_marks::write(run, &restored.collect())

@@ -3,7 +3,7 @@
 use super::config_undo::changed_leaves;
 use crate::Run;
 use crate::shared::config_path_permits::permitted_paths;
-use crate::shared::secret_marks::undoable_changes;
+use crate::shared::undone_marks::undoable_changes;
 use tiebeam_core::config::sections::DEFINITIONS;
 use tiebeam_core::unconfirmed_changes::UnconfirmedChange;
 use tiebeam_proto::path::covers;

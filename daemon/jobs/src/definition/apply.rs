@@ -14,6 +14,7 @@ use tiebeam_core::job::call_validation::{check_params, non_string_value_warnings
 use tiebeam_core::job::declaration::Params;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_core::{ConfigTree, State};
+use tiebeam_proto::record::ChangeOp;
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Role {
@@ -53,9 +54,10 @@ impl<'a> Apply<'a> {
         self.warn_of_empty_members();
         // The nested jobs read a staged State, whose revisions no other job can know.
         let sections = self.definition.sections.keys().map(|it| it.name());
-        for section in sections.chain(["groups", "schemas", DEFINITIONS]) {
+        for section in sections.chain(["groups"]) {
             self.run.depend_on(&path(&[section]));
         }
+        self.definition.name.inspect(|name| self.run.depend_on(&path(&[DEFINITIONS, name])));
         prune::remove_entries(self)?;
         self.set_settings()?;
         entries::set_all(self, Section::Groups).await?;
@@ -79,6 +81,10 @@ impl<'a> Apply<'a> {
         entries::take_over_stopped_schedules(self, &state)?;
         prune::warn_of_what_stays(self);
         let changes = self.run.shown_changes();
+        if changes.iter().any(|change| change.op == ChangeOp::Remove) {
+            // Another definition may take over what this one prunes.
+            self.run.depend_on(&path(&[DEFINITIONS]));
+        }
         ownership::record(self, listed)?;
         if self.is_diff && changes.is_empty() && !self.run.config_changes().is_empty() {
             self.run.warn("apply this definition, so that the cluster notes which entries it has");

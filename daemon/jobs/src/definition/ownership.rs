@@ -1,22 +1,26 @@
 //! Remembers what each named definition has applied, so that it prunes exactly what has left it.
 //!
 //! `definitions/NAME/SECTION/ENTRY` holds a hash of the entry as that definition left it. Operating
-//! state is not part of the hash.
+//! state is not part of the hash, and neither is a secret that somebody else has put into a map.
+//! `definitions/NAME/secrets` has the paths of the secrets that the definition has listed.
 
 use super::apply::{Apply, Role};
-use super::document::Section;
+use super::document::{Entry, Section};
 use super::entries::write_if_changed;
-use super::{export, team};
+use super::{export, secrets, team, values};
 use crate::framework::error::list_some;
 use crate::{JobError, Run};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::config::path::path;
 use tiebeam_core::config::sections::DEFINITIONS;
+use tiebeam_core::kept_secrets::sealed_paths;
 use tiebeam_core::{ConfigPath, ConfigTree};
 use tiebeam_proto::canonical;
+use tiebeam_proto::record::is_hidden_secret;
 
 const NAMED_MAX: usize = 10;
+const SECRETS: &str = "secrets";
 
 /// The names of the listed entries. Ranges of devices are written out.
 pub(super) type Listed = BTreeMap<Section, BTreeSet<String>>;
@@ -91,6 +95,44 @@ impl<'a> Owners<'a> {
     }
 }
 
+/// The secrets among the values that a definition has listed before.
+pub(super) fn listed_secrets(config: &ConfigTree, name: Option<&str>) -> BTreeSet<ConfigPath> {
+    let Some(name) = name else { return BTreeSet::new() };
+    if let Some(list) = config.get_by_segments(&[DEFINITIONS, name, SECRETS]) {
+        let paths: Vec<String> =
+            serde_json::from_value(list.to_redacted_value()).unwrap_or_default();
+        return paths.iter().map(|it| ConfigPath::from_unchecked(it)).collect();
+    }
+    // An entry that 0.2.0 has applied has no list. While it is unchanged, it has no other secrets.
+    let owners = Owners::read(config, Some(name), Section::Values);
+    let unchanged = owners.own.keys().filter(|it| !owners.has_changed(it));
+    unchanged.flat_map(|it| sealed_paths(config, &ConfigPath::from_unchecked(it))).collect()
+}
+
+/// The part of a stored value for which `fields` has keys.
+fn listed_part(mut stored: Value, fields: &Value) -> Value {
+    if let Some(listed) = fields.as_object().filter(|_| !is_hidden_secret(&stored))
+        && let Some(members) = stored.as_object_mut()
+    {
+        members.retain(|name, _| listed.contains_key(name));
+        members.iter_mut().for_each(|(name, it)| *it = listed_part(it.take(), &listed[name]));
+    }
+    stored
+}
+
+/// The paths for [`SECRETS`]. Those of an entry that stays without being listed stay too.
+fn secrets_after(apply: &Apply<'_>, name: &str) -> Vec<String> {
+    let (entries, after) = (apply.definition.entries(Section::Values), apply.run.config());
+    let listed = BTreeSet::from_iter(entries.iter().map(Entry::stored_path));
+    let mut all = listed_secrets(&apply.run.state().config, Some(name));
+    all.retain(|at| !at.is_within(&listed) && after.get(at).is_some());
+    for entry in entries {
+        let within = secrets::references(entry.fields).into_keys();
+        all.extend(within.map(|it| values::below(&entry.stored_path(), &it)));
+    }
+    all.iter().map(ConfigPath::to_string).collect()
+}
+
 /// Adds one warning for each text, with the entries that it is about.
 pub(super) fn warn_by_text(run: &Run, section: Section, texts: Vec<(String, &str)>) {
     let mut by_text = BTreeMap::<String, Vec<String>>::new();
@@ -130,8 +172,16 @@ pub(super) fn record(apply: &Apply<'_>, mut listed: Listed) -> Result<(), JobErr
                 hashes.insert((*name).to_owned(), renewed.unwrap_or((*applied).to_owned()));
             }
         }
-        for name in listed {
-            hashes.extend(entry_hash(&after, section, &name).map(|hash| (name, hash)));
+        if section == Section::Values {
+            for entry in definition.entries(section) {
+                let stored = after.redacted_value(&entry.stored_path());
+                let hash = stored.map(|it| short_hash(&listed_part(it, entry.fields)));
+                hashes.extend(hash.map(|hash| (entry.name.clone(), hash)));
+            }
+        } else {
+            for name in listed {
+                hashes.extend(entry_hash(&after, section, &name).map(|hash| (name, hash)));
+            }
         }
         sections.extend((!hashes.is_empty()).then_some((section.name(), hashes)));
     }
@@ -142,6 +192,11 @@ pub(super) fn record(apply: &Apply<'_>, mut listed: Listed) -> Result<(), JobErr
                 let owned =
                     sections.get(Section::Schemas.name()).into_iter().flat_map(|it| it.keys());
                 entry[team::KEY] = team::made_schemas(run, definition, owned);
+            }
+            let secrets = secrets_after(apply, definition.name.unwrap_or_default());
+            // The list alone is no reason for a revision.
+            if !secrets.is_empty() && before.redacted_value(&at).as_ref() != Some(&entry) {
+                entry[SECRETS] = secrets.into();
             }
             write_if_changed(run, &at, entry)
         }

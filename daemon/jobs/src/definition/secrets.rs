@@ -4,6 +4,7 @@ use super::document::{Definition, Entry, Section, problem};
 use crate::Run;
 use crate::shared::app_config_writes::{secret_paths, value_at};
 use crate::shared::secret_answers;
+use crate::shared::secret_marks::says_plain;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::config::tree::{encode_sealed_secret, sealed_ciphertext};
@@ -176,7 +177,12 @@ pub(super) fn check_places(
     }
     if entry.section == Section::Values {
         let values = [(entry.stored_path(), &in_clear)];
-        let suspects = secret_answers::suspects(&preview.config, &values);
+        let mut suspects = secret_answers::suspects(&preview.config, &values);
+        // A definition answers by its own schemas, also for the new items of a list.
+        for schema in definition.entries(Section::Schemas) {
+            let covered = ConfigPath::from_unchecked(&schema.name);
+            suspects.retain(|at| !says_plain((&covered, schema.fields), at));
+        }
         secret_answers::refuse("definition", &suspects).map_err(|error| {
             error.hint(
                 "under `schemas`, give its path `secret: true`, and write {$secret: NAME} in its \

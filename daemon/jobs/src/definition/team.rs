@@ -8,7 +8,7 @@ use super::document::{Definition, Section};
 use super::ownership::short_hash;
 use crate::shared::config_path_permits::{paths_of_permit, permits_where};
 use crate::shared::secret_marks::{
-    self, Removal, keeps_marks, mark_against_rule, rules, stored_at, with_marks,
+    self, Removal, keeps_marks, mark_against_rule, opens_secret, rules, stored_at, with_marks,
 };
 use crate::{JobError, Run};
 use serde_json::{Value, json};
@@ -109,14 +109,16 @@ pub(super) fn check_schemas(state: &State, definition: &Definition<'_>) -> Resul
         {
             return decline("this definition has not made that schema, so it stays; leave it out");
         }
-        let with = |removal| with_marks(config, &covered, Some(entry.fields.clone()), removal);
-        let (new, old) = (with(Removal::Allowed), stored_at(config, &covered).unwrap_or_default());
-        if new != with(Removal::Ignored) || !new.is_some_and(|it| keeps_marks(&it, &old)) {
+        let new = with_marks(state, &covered, Some(entry.fields.clone()), Removal::Allowed);
+        let old = stored_at(config, &covered).unwrap_or_default();
+        if opens_secret(config, &covered, entry.fields)
+            || !new.is_some_and(|it| keeps_marks(&it, &old))
+        {
             return decline("only an administrator can remove the mark of a secret");
         }
         let own = definition.entries(Section::Schemas);
         let is_foreign = |at: &ConfigPath| own.iter().all(|it| it.name != at.as_str());
-        if let Some(secret) = mark_against_rule(config, (&covered, entry.fields), is_foreign) {
+        if let Some(secret) = mark_against_rule(state, (&covered, entry.fields), is_foreign) {
             let why =
                 format!("another schema has a rule for {secret}: ask an administrator to mark it");
             return decline(&why);

@@ -2,24 +2,24 @@
 
 use super::apply::Apply;
 use super::document::{Definition, Entry, Section, problem};
-use super::ownership::Owners;
+use super::ownership::{self, Owners};
 use super::secrets;
 use crate::JobError;
 use crate::configuration::config_schema_set::{self, plaintext_secret_paths};
 use crate::shared::app_config_writes::{
-    passes_schemas_at, refuse_sealed_secret_key, setting, without_secrets,
-    write_value_sealing_secrets,
+    passes_schemas_at, refuse_sealed_secret_key, setting, without_secrets, write_values,
 };
 use crate::shared::config_path_permits::revealable_paths;
 use crate::shared::secret_marks::{self, Schemas};
 use crate::shared::template_changes::with_config;
-use crate::shared::wildcards;
+use crate::shared::{replaced_maps, wildcards};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use tiebeam_core::config::tree::sealed_secret_digest;
 use tiebeam_core::config::validation::{check_schema_limits, keywords};
 use tiebeam_core::job::call_validation::check_params;
 use tiebeam_core::job::path_lock::PathLock;
+use tiebeam_core::job::value_access::ValueAccess;
 use tiebeam_core::{ConfigPath, ConfigTree, State};
 use tiebeam_proto::RpcError;
 
@@ -37,7 +37,7 @@ fn wanted_schemas(state: &State, definition: &Definition<'_>, pruned: &[String])
     let listed = definition.entries(Section::Schemas).iter();
     let all = pruned.chain(listed.map(|entry| (&entry.name, Some(wanted(entry)))));
     let all = all.map(|(name, schema)| (ConfigPath::from_unchecked(name), schema));
-    secret_marks::replacing(&state.config, all.collect())
+    secret_marks::replacing(state, all.collect())
 }
 
 /// A stored schema keeps its meaning while its definition stays, also when it gets a mark.
@@ -156,6 +156,33 @@ fn check_schema(
     }
 }
 
+/// Adds to `value` the stored secrets that this definition has never listed. An export leaves
+/// secrets out, so its author may not know of them.
+fn keep_unlisted_secrets(
+    apply: &Apply<'_>,
+    at: &ConfigPath,
+    value: &mut Value,
+) -> Result<(), RpcError> {
+    let config = apply.run.config();
+    let lacking = |value: &Value| {
+        replaced_maps::unnamed_secrets(&config, &ValueAccess::setting(at.clone(), Some(value)))
+    };
+    let mut foreign = lacking(value);
+    if foreign.is_empty() {
+        return Ok(());
+    }
+    let own = ownership::listed_secrets(&apply.run.state().config, apply.definition.name);
+    foreign.retain(|secret| !own.contains(secret));
+    let placeless = foreign.into_iter().filter(|secret| {
+        let names = Vec::from_iter(secret.segments().skip(at.depth()));
+        let place = names.iter().try_fold(&mut *value, |map, name| {
+            Some(map.as_object_mut()?.entry(&**name).or_insert(json!({})))
+        });
+        place.map(|it| *it = config.redacted_value(secret).unwrap_or_default()).is_none()
+    });
+    replaced_maps::refuse("definition", &Vec::from_iter(placeless))
+}
+
 fn set_value(apply: &Apply<'_>, entry: &Entry<'_>) -> Result<(), JobError> {
     let run = apply.run;
     let at = entry.stored_path();
@@ -165,7 +192,7 @@ fn set_value(apply: &Apply<'_>, entry: &Entry<'_>) -> Result<(), JobError> {
     let mut missing = Vec::new();
     let mut exposed = None;
     // `config_set` keeps a secret if it gets the hash that `config_get` shows.
-    let value = secrets::replace(entry.fields, |within, name| {
+    let mut value = secrets::replace(entry.fields, |within, name| {
         let place = below(&at, within);
         let stored = stored_at(&place).unwrap_or_default();
         let kept = sealed_secret_digest(&stored).map(|digest| json!({"secret": digest}));
@@ -190,6 +217,7 @@ fn set_value(apply: &Apply<'_>, entry: &Entry<'_>) -> Result<(), JobError> {
     if let Some(place) = exposed {
         return Err(entry.failure(clear_value_error(&place)));
     }
+    keep_unlisted_secrets(apply, &at, &mut value).map_err(|error| entry.failure(error))?;
     if run.get_config(&at).as_ref() == Some(&value) && missing.is_empty() {
         return Ok(());
     }
@@ -200,7 +228,7 @@ fn set_value(apply: &Apply<'_>, entry: &Entry<'_>) -> Result<(), JobError> {
         refuse_sealed_secret_key(&value)?;
         if !places.contains(&at) {
             let known = without_secrets(&value, &at, &places);
-            write_value_sealing_secrets(run, &at, known, &revealable)?;
+            write_values(run, &setting(vec![(at.clone(), &known)]), &revealable)?;
         }
         places.iter().zip(stand_ins).try_for_each(|(place, it)| run.set_config(place, it))
     };

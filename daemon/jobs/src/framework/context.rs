@@ -272,6 +272,20 @@ impl Run {
         self.shared.draft.lock().revision_at(path);
     }
 
+    /// Makes the job run again if a schema at, above or below the path changes.
+    pub(crate) fn depend_on_schemas(&self, path: &ConfigPath) {
+        self.shared.draft.lock().depend_on_schemas(path);
+    }
+
+    /// See [`Transaction::depend_on_room`].
+    pub(crate) fn depend_on_room(
+        &self,
+        paths: &std::collections::BTreeSet<ConfigPath>,
+        room: usize,
+    ) {
+        self.shared.draft.lock().depend_on_room(paths, room);
+    }
+
     /// The configuration including this job's uncommitted changes, with secrets encrypted. Does not
     /// add to the read set.
     pub fn config(&self) -> ConfigTree {

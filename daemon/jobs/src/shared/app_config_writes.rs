@@ -14,10 +14,12 @@ use std::borrow::Cow;
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::config::path::without_descendants;
+use tiebeam_core::config::schema_check::{Secrets, check_bounded, check_secrets};
 use tiebeam_core::config::schema_index::overlapping_schemas;
 use tiebeam_core::config::transaction;
-use tiebeam_core::config::tree::{SEALED, TreeError, TreeNode, sealed_secret_digest};
-use tiebeam_core::config::validation::has_secret_mark;
+use tiebeam_core::config::tree::{
+    SEALED, TreeError, TreeNode, encode_sealed_secret, sealed_secret_digest,
+};
 use tiebeam_core::job::declaration::Params;
 use tiebeam_core::{ConfigPath, ConfigTree, config};
 use tiebeam_proto::limits::{CONFIG_LIMITS, VALUE_PATH_BYTES_MAX};
@@ -69,14 +71,19 @@ pub(crate) fn passes_schemas_at<'a>(
     let schemas = BTreeMap::from_iter(paths.flat_map(|at| overlapping_schemas(config, at)));
     let changed = LazyCell::new(|| {
         writes.iter().try_fold(config.clone(), |tree, (at, value)| match value {
-            Some(value) => tree.set(at, value, 0),
+            Some(value) => {
+                let mut secrets = secret_paths(config, at, value).into_iter();
+                secrets.try_fold(tree.set(at, value, 0)?, |tree, secret| {
+                    tree.set(&secret, &encode_sealed_secret("", "sha256:"), 0)
+                })
+            }
             None => tree.without_path(at, 0),
         })
     });
     schemas.iter().all(|(at, schema)| {
-        match changed.as_ref().ok().map(|it| config::schema_check::check_bounded(it, at, schema)) {
+        match changed.as_ref().ok().map(|it| check_bounded(it, at, schema, Secrets::PassedOver)) {
             Some(Ok(Ok(()))) => true,
-            Some(Ok(Err(_))) | None => !has_secret_mark(schema),
+            Some(Ok(Err(_))) | None => !secret_marks::has_marks_within(config, at),
             Some(Err(_)) => false,
         }
     })
@@ -113,30 +120,46 @@ pub(crate) fn child_path(at: &ConfigPath, name: &str) -> Result<ConfigPath, JobE
         .map_err(|why| JobError::failed(format!("a name below {at} cannot be used: {why}")))
 }
 
-/// Writes `value` at `path`, and encrypts the fields that a schema marks as secret. Users who read
-/// the configuration see a hash in place of each secret. A field that holds the current secret's
-/// hash leaves that secret unchanged, so a value can be read, edited and written back.
-pub(crate) fn write_value_sealing_secrets(
+/// Makes these writes, and encrypts the fields that a schema marks as secret. Users who read the
+/// configuration see a hash in place of each secret. A field that holds the current secret's hash
+/// leaves that secret unchanged, so a value can be read, edited and written back.
+pub(crate) fn write_values(
     run: &Run,
-    path: &ConfigPath,
-    value: Value,
+    writes: &Writes<'_>,
     revealable: &BTreeSet<ConfigPath>,
 ) -> Result<(), JobError> {
-    check_path_lengths(path.as_str().len(), &value)?;
-    // Add `schemas` to the job's read set, so that a concurrent schema change causes a conflict.
+    let (before, mut secrets) = (run.config(), BTreeMap::new());
+    for (path, value) in writes {
+        match value {
+            Some(value) => write_value(run, (path, value), revealable, &mut secrets)?,
+            None if run.has_config_path(path) => run.remove_config(path)?,
+            None => {}
+        }
+    }
+    Ok(check_secrets(&before, &run.config(), &secrets)?)
+}
+
+/// Adds the secrets that it encrypts to `secrets`.
+fn write_value(
+    run: &Run,
+    (path, value): (&ConfigPath, &Value),
+    revealable: &BTreeSet<ConfigPath>,
+    secrets: &mut BTreeMap<ConfigPath, Value>,
+) -> Result<(), JobError> {
+    check_path_lengths(path.as_str().len(), value)?;
     // Otherwise a field that has just been marked as secret could be stored in plaintext.
-    run.depend_on(&ConfigPath::root().child("schemas"));
+    run.depend_on_schemas(path);
     let config = run.config();
-    let marked = secret_paths(&config, path, &value);
+    let marked = secret_paths(&config, path, value);
     check_secrets_can_fit(marked.len())?;
     let mut paths = marked.clone();
-    collect_secret_commitment_paths(path, &value, &mut paths);
+    collect_secret_commitment_paths(path, value, &mut paths);
     let mut sealed = Vec::new();
     for at in outermost_paths(paths) {
         if at != *path && at.covers(path) {
             return Err(JobError::Failed(format!("{at} is one secret: set it as a whole")));
         }
-        let Some(given) = value_at(&value, path, &at) else { continue };
+        let Some(given) = value_at(value, path, &at) else { continue };
         let now = config.get(&at).map(|node| node.to_sealed_value());
         let now = now.filter(|now| sealed_secret_digest(now).is_some());
         match (secret_commitment_digest(given), now) {
@@ -156,13 +179,13 @@ pub(crate) fn write_value_sealing_secrets(
             }
             (Some(_), None) => {}
             (None, _) => {
-                config::validation::check_secret_against_schemas(&run.schemas(&at), &at, given)?;
+                secrets.insert(at.clone(), given.clone());
                 sealed.push((validate_secret_path(&at)?, None, given));
             }
         }
     }
     let paths: Vec<ConfigPath> = sealed.iter().map(|(place, ..)| place.clone()).collect();
-    run.set_config(path, without_secrets(&value, path, &paths))?;
+    run.set_config(path, without_secrets(value, path, &paths))?;
     for (at, existing, given) in sealed {
         match existing {
             Some(leaf) => {
@@ -215,18 +238,12 @@ pub(crate) fn apply_patch(
     keep_nulls: bool,
     revealable: &BTreeSet<ConfigPath>,
 ) -> Result<(), JobError> {
-    for (path, value) in writes_of_patch(&run.config(), at, patch, keep_nulls)? {
-        // A merge may lock only its keys, so another one could create the same map meanwhile.
-        if path == *at {
-            run.depend_on(at);
-        }
-        match value {
-            Some(value) => write_value_sealing_secrets(run, &path, value.into_owned(), revealable)?,
-            None if run.has_config_path(&path) => run.remove_config(&path)?,
-            None => {}
-        }
+    let writes = writes_of_patch(&run.config(), at, patch, keep_nulls)?;
+    // A merge may lock only its keys, so another one could create the same map meanwhile.
+    if writes.first().is_some_and(|(path, _)| path == at) {
+        run.depend_on(at);
     }
-    Ok(())
+    write_values(run, &writes, revealable)
 }
 
 /// Refuses too many secrets before the time is spent to check and encrypt each.

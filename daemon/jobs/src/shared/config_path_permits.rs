@@ -1,6 +1,7 @@
 //! Checks path permits, which delegate the right to run config jobs on specific config paths. This
 //! module decides which calls such a permit authorizes, and which values its holder may read.
 
+use super::secret_marks::{has_only_marks, stored_at};
 use crate::framework::error::list_some;
 use crate::{JobError, Run};
 use serde_json::Value;
@@ -106,21 +107,31 @@ pub(crate) fn value_permits(
 
 /// Declines marks that grow the schemas within a permit's paths beyond its `bytes_max`. The permit
 /// must allow one of `rights` on the `marked` path.
+///
+/// The marks of deleted paths count only if the job itself marks a path without a value.
 pub(crate) fn check_size_of_marks(
     run: &Run,
     rights: &[&str],
     marked: &[ConfigPath],
 ) -> Result<(), JobError> {
     let (state, config) = (run.state(), run.config());
-    if !run.needs_permit(&state) {
+    if marked.is_empty() || !run.needs_permit(&state) {
         return Ok(());
     }
+    let counts_all = marked.iter().any(|at| config.get(at).is_none());
+    let counts = |at: &ConfigPath| {
+        counts_all
+            || config.get(at).is_some()
+            || stored_at(&config, at).is_some_and(|schema| !has_only_marks(&schema))
+    };
     let has_room = |permit: &Permit| {
         let own = BTreeSet::from_iter(paths_of_permit(permit));
-        let schemas = config.children(&["schemas"]);
-        let schemas = schemas.filter(|(at, _)| ConfigPath::from_unchecked(at).is_within(&own));
-        let bytes: usize = schemas.map(|(at, schema)| at.len() + schema.size_bytes()).sum();
-        permit.bytes_max.is_none_or(|limit| bytes as u64 <= limit)
+        let schemas = config.children(&["schemas"]).filter(|(at, _)| {
+            let at = ConfigPath::from_unchecked(at);
+            at.is_within(&own) && counts(&at)
+        });
+        let sizes = schemas.map(|(at, schema)| at.len() + schema.size_bytes());
+        permit.bytes_max.is_none_or(|limit| sizes.sum::<usize>() as u64 <= limit)
     };
     let caller = run.caller_and_time();
     let permits = rights.iter().flat_map(|right| caller_permits_for_job(right, &state, caller));
@@ -185,11 +196,14 @@ pub(crate) fn permitted_paths(run: &Run, job: &str) -> Option<BTreeSet<ConfigPat
 /// The paths whose secrets the caller may read in clear, as an administrator or through a permit
 /// with `reveal`.
 pub(crate) fn revealable_paths(run: &Run) -> BTreeSet<ConfigPath> {
-    let state = run.state();
-    if state.may_issue_permits(run.caller()) {
+    paths_revealable_by(&run.state(), run.caller_and_time())
+}
+
+pub(crate) fn paths_revealable_by(state: &State, caller: Caller<'_>) -> BTreeSet<ConfigPath> {
+    if state.may_issue_permits(caller.user) {
         return [ConfigPath::root()].into();
     }
-    let permits = caller_permits_for_job("config_get", &state, run.caller_and_time());
+    let permits = caller_permits_for_job("config_get", state, caller);
     permits.filter(|(_, it)| it.reveal).flat_map(|(_, it)| paths_of_permit(it)).collect()
 }
 
@@ -199,10 +213,6 @@ fn check_size_limit(run: &Run, id: u64, permit: &Permit) -> Result<(), JobError>
     let Some(limit) = permit.bytes_max else { return Ok(()) };
     let state = run.state();
     let paths = without_descendants(&paths_of_permit(permit).collect());
-    for at in &paths {
-        // Two jobs that each fit must not exceed the limit together.
-        run.depend_on(at);
-    }
     let size_in = |config: &ConfigTree| -> usize {
         paths.iter().filter_map(|at| config.get(at)).map(|node| node.size_bytes()).sum()
     };
@@ -214,7 +224,12 @@ fn check_size_limit(run: &Run, id: u64, permit: &Permit) -> Result<(), JobError>
     });
     let size = size_in(&run.config());
     let bytes = size + waiting.sum::<usize>();
-    if bytes as u64 <= limit || size <= size_in(&state.config) {
+    if size <= size_in(&state.config) {
+        return Ok(());
+    }
+    if let Some(room) = usize::try_from(limit).unwrap_or(usize::MAX).checked_sub(bytes) {
+        // Two jobs that each fit must not exceed the limit together.
+        run.depend_on_room(&paths, room);
         return Ok(());
     }
     Err(JobError::Declined(format!(

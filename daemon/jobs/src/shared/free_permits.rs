@@ -2,8 +2,8 @@
 //! need no further approval, and one person must not make it cover more.
 
 use super::saved_plan_records::FIRMWARE_UPDATE;
-use super::secret_marks;
 use super::template_changes::with_config;
+use super::undone_marks;
 use crate::framework::environment::History;
 use crate::framework::error::list_some;
 use crate::{JobError, Run};
@@ -49,7 +49,7 @@ pub fn covering(
         "config_undo" => Some(history.record_of_revision(params.get("revision")?.as_u64()?).ok()??),
         _ => None,
     };
-    let changes = undone.as_deref().map(secret_marks::undoable_changes).unwrap_or_default();
+    let changes = undone.as_deref().map(undone_marks::undoable_changes).unwrap_or_default();
     // Nobody who has agreed to a permit for an undo has agreed to old secrets.
     let [old, new] = [|it: &Change| it.old.clone(), |it: &Change| it.value.clone()].map(|side| {
         let values = Vec::from_iter(changes.iter().filter_map(side));

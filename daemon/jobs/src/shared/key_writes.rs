@@ -1,15 +1,19 @@
 //! The rules by which `config_set` and `config_delete` treat values as the keys of Consul's API.
 //! They run inside the job, where no race passes them.
 
+use super::app_config_writes::secret_paths;
+use super::config_path_permits::paths_of_permit;
 use super::secret_answers;
 use crate::framework::params::params;
 use crate::{JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use tiebeam_core::access::permits::Permit;
 use tiebeam_core::config::keys::{has_leaf, index_of, matching};
-use tiebeam_core::config::tree::TreeNode;
-use tiebeam_core::job::declaration::Params;
+use tiebeam_core::config::tree::{TreeNode, sealed_ciphertext};
+use tiebeam_core::job::declaration::{Caller, Params};
 use tiebeam_core::job::value_access::ValueAccess;
+use tiebeam_core::templates::all_templates;
 use tiebeam_core::{ConfigPath, ConfigTree, State};
 use tiebeam_proto::json::integers_fit_i64;
 use tiebeam_proto::keys::{INDEX_OUTPUT, KeyMatch, TOO_LARGE_OUTPUT};
@@ -50,6 +54,39 @@ fn check_text_of_list(state: &State, params: &Params) -> Result<(), RpcError> {
     let text = value.and_then(Value::as_str).unwrap_or_default();
     let Ok(list) = serde_json::from_str::<Vec<Value>>(text) else { return Ok(()) };
     secret_answers::check_values(state, params, &ValueAccess::setting(path, Some(&list.into())))
+}
+
+/// A client of Consul cannot say that a value is a secret. Adds to the refusal of one whether it
+/// can be encrypted unasked, or what speaks against that.
+pub(crate) fn explain_secret(
+    state: &State,
+    caller: Caller<'_>,
+    params: &Params,
+    error: RpcError,
+) -> RpcError {
+    let Args { path, as_text, .. } = Args::read(params);
+    if !as_text || error.paths.is_empty() {
+        return error;
+    }
+    let reads = |permit: &Permit| {
+        permit.allows("config_get")
+            && permit.is_valid(caller.now)
+            && paths_of_permit(permit).any(|own| own.covers(&path))
+    };
+    let permits = Vec::from_iter(state.permits.issued.iter().filter(|(_, permit)| reads(permit)));
+    let reveals = |holder: &str| permits.iter().any(|(_, it)| it.reveal && *it.to == *holder);
+    let templates = all_templates(&state.config);
+    let obstacle = if state.config.get(&path).is_some() {
+        "The key exists already".to_owned()
+    } else if let Some((id, _)) = permits.iter().find(|(_, permit)| !reveals(&permit.to)) {
+        format!("Permit {id} reads it without `reveal`")
+    } else if templates.iter().any(|(_, template)| template.depends_on_path(&path)) {
+        "A template of the nodes reads it".to_owned()
+    } else {
+        return RpcError { cause: Some(FailureCause::NewSecret), ..error };
+    };
+    let message = format!("{}. {obstacle}, so it is not encrypted unasked", error.message);
+    RpcError { message, ..error }
 }
 
 /// The paths that a call may delete: its `path`, and the neighbours that a prefix matches.
@@ -150,6 +187,20 @@ fn typed_as(value: &Value) -> Option<&'static str> {
         Value::Array(_) => Some("array"),
         _ => None,
     }
+}
+
+/// The type that a typed word should get at `path`, if that is a secret. It is the stored secret's
+/// type where the schema allows that.
+pub(crate) fn type_of_secret(run: &Run, path: &ConfigPath) -> Option<String> {
+    let config = run.config();
+    secret_paths(&config, path, &Value::Null).first()?;
+    let sealed = config.get(path).map(|node| node.to_sealed_value()).unwrap_or_default();
+    let stored = sealed_ciphertext(&sealed).and_then(|it| run.secrets().open(it).ok());
+    let stored = stored.and_then(|it| typed_as(&it).or(it.is_object().then_some("object")));
+    let allowed =
+        Vec::from_iter(schema_types(run, path).iter().map(|it| it.replace("integer", "number")));
+    let mut wanted = stored.into_iter().chain(["string"]).map(str::to_owned).chain(allowed.clone());
+    wanted.find(|it| allowed.is_empty() || allowed.contains(it))
 }
 
 /// The value to store for `as_text`. A read of it gives the same text.

@@ -8,6 +8,7 @@ use super::node_batches::{NodeResult, failed_command_last_line, run_in_batches};
 use super::node_selector::{self, format_nodes};
 use crate::framework::environment::PluginRunRequest;
 use crate::shared::secret_answers;
+use crate::shared::secret_marks::is_declared_plain;
 use crate::{CommandRequest, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::bucket_files::FileDigestAndSize;
@@ -148,7 +149,10 @@ fn apply_plugin_config_patch(
             )));
         }
     }
-    let suspects = secret_answers::suspects(&run.config(), &[(root.clone(), &patch)]);
+    let config = run.config();
+    let mut suspects = secret_answers::suspects(&config, &[(root.clone(), &patch)]);
+    // A plug-in has no way to answer for each new item of a list.
+    suspects.retain(|at| !is_declared_plain(&config, at));
     secret_answers::refuse("merge", &suspects).map_err(|error| {
         error.hint("say `secret: true` or `secret: false` for its path with config_schema_set")
     })?;

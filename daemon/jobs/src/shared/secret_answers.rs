@@ -5,15 +5,15 @@
 
 use super::app_config_writes::{secret_paths, value_at};
 use super::config_path_permits::{MARK_SECRETS, check_size_of_marks, permitted_paths};
-use super::likely_secrets::{deciding_key, find};
-use super::secret_marks::{self, Schemas, is_declared_plain};
+use super::likely_secrets::{self, deciding_key};
+use super::replaced_maps;
+use super::secret_marks::{self, is_declared_plain, is_in_plain_map};
 use crate::framework::error::list_some;
 use crate::framework::params::{Strings, params};
 use crate::{JobError, Run};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::collections::BTreeSet;
 use tiebeam_core::config::path::without_descendants;
-use tiebeam_core::config::validation::is_secret;
 use tiebeam_core::job::declaration::Params;
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::job::value_access::ValueAccess;
@@ -33,6 +33,10 @@ params! { struct Args<'a> {
     /// the paths among these values that only look like secrets; they are stored in clear, now and
     /// from now on
     plain: Strings<'a> = optional(Lines);
+    /// refuse a new likely secret also at a path that an earlier call has named in `plain`
+    recheck: bool = optional(Bool);
+    /// let a value that replaces a map remove the secrets that it lacks
+    remove_secrets: bool = optional(Bool);
 }}
 
 type Values<'a> = [(ConfigPath, &'a Value)];
@@ -100,13 +104,33 @@ pub(crate) fn check_values(
                 .hint("leave out --plain. Only a schema with `secret: false` removes a mark"));
         }
     }
-    let mut suspects = suspects(&state.config, &values);
-    suspects.retain(|at| !at.is_within(&answers.secrets) && !at.is_within(&answers.plain));
-    refuse(access.param, &suspects).map_err(|error| {
-        error.hint(
-            "add --secret to encrypt it, or --plain if it is no secret. In a call, list its path \
-             in `secrets` or in `plain`",
-        )
+    let args = Args::read(params);
+    if !args.remove_secrets {
+        replaced_maps::refuse(
+            access.param,
+            &replaced_maps::unnamed_secrets(&state.config, access),
+        )?;
+    }
+    let is_open =
+        |at: &ConfigPath| !at.is_within(&answers.secrets) && !at.is_within(&answers.plain);
+    let (mut new, mut answered) = (Vec::new(), Vec::new());
+    for guess in guesses(&state.config, &values).into_iter().filter(|it| is_open(&it.at)) {
+        if guess.is_answered { &mut answered } else { &mut new }.push(guess.at);
+    }
+    refuse(access.param, &new).map_err(|error| {
+        let paths = serde_json::json!(error.paths[..new.len().min(NAMED_MAX)]);
+        error.hint(format!(
+            "add --secrets '{paths}' to encrypt it, or give that list to --plain if it is no \
+             secret. In a call, these are the parameters `secrets` and `plain`"
+        ))
+    })?;
+    // Without `paths`, no client answers by itself: a mark could cut off the value's readers.
+    refuse(access.param, if args.recheck { &answered } else { &[] }).map_err(|error| {
+        let paths = error.paths[..answered.len().min(NAMED_MAX)].join(",");
+        RpcError { paths: Box::default(), ..error }.hint(format!(
+            "an earlier change has called this plain. Add --secret={paths} to encrypt it, or \
+             --plain={paths} if it is still no secret"
+        ))
     })
 }
 
@@ -123,36 +147,65 @@ pub(crate) fn refuse(field: &str, suspects: &[ConfigPath]) -> Result<(), RpcErro
     Err(RpcError { paths, ..RpcError::invalid(field, text) })
 }
 
-/// The paths at which these values would put a new likely secret in clear.
+/// A path at which a value would put a new likely secret in clear.
+struct Guess {
+    at: ConfigPath,
+    /// Whether an earlier `plain` holds for this value.
+    is_answered: bool,
+}
+
+/// The paths at which these values would put a new likely secret in clear, and that need an answer.
 pub(crate) fn suspects(config: &ConfigTree, values: &Values<'_>) -> Vec<ConfigPath> {
+    guesses(config, values).into_iter().filter(|it| !it.is_answered).map(|it| it.at).collect()
+}
+
+fn guesses(config: &ConfigTree, values: &Values<'_>) -> Vec<Guess> {
     let mut all = Vec::new();
     for (path, value) in values {
         let mut found = Vec::new();
-        collect_guesses(path.clone(), value, &mut found);
+        collect_suspects(path.clone(), value, &mut found);
         found.retain(|(at, value)| config.redacted_value(at).as_ref() != Some(value));
         if !found.is_empty() {
             let marked = BTreeSet::from_iter(secret_paths(config, path, value));
-            let paths = found.into_iter().map(|(at, _)| at);
-            all.extend(paths.filter(|at| !at.is_within(&marked) && !is_declared_plain(config, at)));
+            found.retain(|(at, _)| !at.is_within(&marked));
         }
+        all.extend(found.into_iter().filter_map(|(at, value)| judge(config, at, value)));
     }
     all
 }
 
+/// The answer for a list or a file covers only the items or lines that it has then.
+fn judge(config: &ConfigTree, at: ConfigPath, value: &Value) -> Option<Guess> {
+    if !is_declared_plain(config, &at) {
+        return Some(Guess { at, is_answered: false });
+    }
+    let stored = config.redacted_value(&at).unwrap_or_default();
+    let known = BTreeSet::from_iter(findings(&at, &stored));
+    let has_parts =
+        |it: &Value| it.is_array() || it.as_str().is_some_and(|text| text.trim().contains('\n'));
+    let is_answered = !has_parts(value) && !has_parts(&stored) || is_in_plain_map(config, &at);
+    findings(&at, value).iter().any(|it| !known.contains(it)).then_some(Guess { at, is_answered })
+}
+
+fn findings(at: &ConfigPath, value: &Value) -> Vec<String> {
+    let mut names = at.as_str().rsplit('/');
+    let key = names.next().unwrap_or_default();
+    likely_secrets::find(&deciding_key(names.next().unwrap_or_default(), key), value)
+}
+
 /// A list is one value of the configuration, so a secret inside it gives the list's path.
-fn collect_guesses<'a>(at: ConfigPath, value: &'a Value, found: &mut Vec<(ConfigPath, &'a Value)>) {
+fn collect_suspects<'a>(
+    at: ConfigPath,
+    value: &'a Value,
+    found: &mut Vec<(ConfigPath, &'a Value)>,
+) {
     match value.as_object() {
         Some(_) if is_hidden_secret(value) => {}
         Some(members) if at.as_str().len() <= VALUE_PATH_BYTES_MAX => {
-            members.iter().for_each(|(key, it)| collect_guesses(at.child(key), it, found));
+            members.iter().for_each(|(key, it)| collect_suspects(at.child(key), it, found));
         }
-        _ => {
-            let mut names = at.as_str().rsplit('/');
-            let key = names.next().unwrap_or_default();
-            if !find(&deciding_key(names.next().unwrap_or_default(), key), value).is_empty() {
-                found.push((at, value));
-            }
-        }
+        _ if findings(&at, value).is_empty() => {}
+        _ => found.push((at, value)),
     }
 }
 
@@ -167,9 +220,13 @@ pub(crate) fn store(
     check_values(&state, params, access)?;
     let values = access.given();
     let new = Answers::read(params, &values)?.new_in(&state.config);
-    mark_secrets(run, &Vec::from_iter(new.secrets.iter().cloned()))?;
-    mark_plain(run, &Vec::from_iter(new.plain))?;
+    let [secrets, plain] = [&new.secrets, &new.plain].map(|it| Vec::from_iter(it.iter().cloned()));
+    mark_secrets(run, access, &secrets)?;
+    let config = run.config();
+    let answers = plain.iter().filter_map(|at| secret_marks::with_answer(&config, at, false));
+    secret_marks::write(run, &answers.collect())?;
     write_values()?;
+    check_size_of_marks(run, &[access.right_to_set()], &[secrets, plain].concat())?;
     for at in &new.secrets {
         if run.config().get(at).is_some_and(|node| !node.is_sealed()) {
             return Err(JobError::Failed(format!("{at} is one secret: set it as a whole")));
@@ -182,36 +239,30 @@ pub(crate) fn store(
     Ok(())
 }
 
-fn mark_secrets(run: &Run, secrets: &[ConfigPath]) -> Result<(), JobError> {
+/// Whoever may write a value may encrypt it. A mark on a map bars all paths below it for good, so
+/// that takes a right of its own.
+fn mark_secrets(
+    run: &Run,
+    access: &ValueAccess<'_>,
+    secrets: &[ConfigPath],
+) -> Result<(), JobError> {
     if secrets.is_empty() {
         return Ok(());
     }
-    let permitted = permitted_paths(run, MARK_SECRETS);
-    let is_outside = |at: &&ConfigPath| permitted.as_ref().is_some_and(|own| !at.is_within(own));
-    if let Some(at) = secrets.iter().find(is_outside) {
+    let (config, values) = (run.config(), access.given());
+    let is_map = |at: &&ConfigPath| {
+        given_at(&values, at).is_some_and(Value::is_object)
+            || config.get(at).is_some_and(|node| node.as_map().is_some())
+            || run.schemas(at).iter().any(|(covered, _)| covered.depth() > at.depth())
+    };
+    if let Some(own) = permitted_paths(run, MARK_SECRETS)
+        && let Some(at) = secrets.iter().filter(is_map).find(|at| !at.is_within(&own))
+    {
         return Err(JobError::Declined(format!(
-            "to mark {at} as a secret, your permit needs {MARK_SECRETS} in `may`: ask an \
-             administrator for that, or to mark it"
+            "to mark the whole map {at} as one secret, your permit needs {MARK_SECRETS} in `may`: \
+             name the secrets in it, or ask an administrator"
         )));
     }
-    secret_marks::write(run, &secret_marks::schemas_with(run, None, secrets, permitted.as_ref())?)?;
-    check_size_of_marks(run, &[MARK_SECRETS], secrets)
-}
-
-fn mark_plain(run: &Run, plain: &[ConfigPath]) -> Result<(), JobError> {
-    if plain.is_empty() {
-        return Ok(());
-    }
-    let config = run.config();
-    let mut schemas = Schemas::new();
-    for at in plain {
-        let stored = secret_marks::stored_at(&config, at).filter(|schema| *schema != true);
-        let mut schema = stored.unwrap_or(json!({}));
-        if schema.is_object() && !is_secret(&schema) {
-            schema["secret"] = false.into();
-            schemas.insert(at.clone(), Some(schema));
-        }
-    }
-    secret_marks::write(run, &schemas)?;
-    check_size_of_marks(run, &["config_set", "config_merge"], plain)
+    let permitted = permitted_paths(run, access.right_to_set());
+    secret_marks::write(run, &secret_marks::schemas_with(run, None, secrets, permitted.as_ref())?)
 }

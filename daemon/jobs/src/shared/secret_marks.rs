@@ -1,6 +1,7 @@
 //! The marks of secrets, which live in the schemas.
 //!
-//! Every schema above a secret has its mark, because one without it would check the secret's hash.
+//! A new mark is a schema at the secret's own path. Below feature level 25 it goes into every
+//! schema above the secret, because one without it would check the secret's hash there.
 //! Only `secret: false` at the secret's own path removes a mark.
 
 use super::app_config_writes::child_path;
@@ -11,16 +12,28 @@ use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::config::path::path;
 use tiebeam_core::config::schema_index::overlapping_schemas;
 use tiebeam_core::config::validation::{check_schema_limits, has_secret_mark, is_secret};
+use tiebeam_core::feature_level::OWN_MARKS;
 use tiebeam_core::kept_secrets::sealed_paths;
-use tiebeam_core::{ConfigPath, ConfigTree};
-use tiebeam_history::search_filter::is_value_job;
-use tiebeam_proto::record::{Change, JobRecord};
+use tiebeam_core::{ConfigPath, ConfigTree, State};
+use tiebeam_proto::record::Change;
 
 /// The schemas to store, by the paths that they cover. `None` removes one.
 pub(crate) type Schemas = BTreeMap<ConfigPath, Option<Value>>;
 
 /// The keywords by which a schema may check a key without naming it.
-const INDIRECT_RULES: [&str; 6] = ["patternProperties", "$ref", "allOf", "anyOf", "oneOf", "if"];
+const INDIRECT_RULES: [&str; 11] = [
+    "patternProperties",
+    "unevaluatedProperties",
+    "dependentSchemas",
+    "dependencies",
+    "$ref",
+    "$dynamicRef",
+    "$recursiveRef",
+    "allOf",
+    "anyOf",
+    "oneOf",
+    "if",
+];
 
 /// The schema that is registered for exactly this path.
 pub(crate) fn stored_at(config: &ConfigTree, covered: &ConfigPath) -> Option<Value> {
@@ -34,8 +47,8 @@ pub(crate) fn parse(stored: Option<&Value>) -> Option<Value> {
 
 /// Writes the schemas that differ from the present ones.
 pub(crate) fn write(run: &Run, schemas: &Schemas) -> Result<(), JobError> {
-    run.depend_on(&path(&["schemas"]));
     for (covered, schema) in schemas {
+        run.depend_on_schemas(covered);
         let at = child_path(&path(&["schemas"]), covered.as_str())?;
         match schema {
             _ if stored_at(&run.config(), covered) == *schema => {}
@@ -50,17 +63,36 @@ pub(crate) fn write(run: &Run, schemas: &Schemas) -> Result<(), JobError> {
     Ok(())
 }
 
-/// The schemas that mark `secrets`. A secret that has no schema above it gets one at `fallback`, or
-/// else at its own path.
+/// Makes the job run again if a path of these changes gets a mark meanwhile.
+pub(crate) fn depend_on_marks(run: &Run, changes: &[Change]) {
+    let paths = changes.iter().map(|change| ConfigPath::from_unchecked(&change.path));
+    paths.filter(|at| at.section() == "app").for_each(|at| run.depend_on_schemas(&at));
+}
+
+/// The schemas that mark `secrets`.
 ///
-/// A permit's holder changes no schema outside the `permitted` paths, because their job's diff
-/// would show it.
+/// Below feature level 25, a secret that has no schema above it gets one at `fallback`, or else at
+/// its own path. A permit's holder changes no schema outside the `permitted` paths, because their
+/// job's diff would show it.
 pub(crate) fn schemas_with(
     run: &Run,
     fallback: Option<&ConfigPath>,
     secrets: &[ConfigPath],
     permitted: Option<&BTreeSet<ConfigPath>>,
 ) -> Result<Schemas, JobError> {
+    if run.state().feature_level >= OWN_MARKS {
+        let config = run.config();
+        secrets.iter().for_each(|secret| run.depend_on_schemas(secret));
+        let new = secrets.iter().filter(|secret| !is_marked(&config, secret));
+        let is_condition = |secret: &&ConfigPath| {
+            let mut above = overlapping_schemas(&config, secret).into_iter();
+            above.any(|(at, schema)| at.covers(secret) && has_condition_on(&schema, secret))
+        };
+        if let Some(secret) = new.clone().filter(|_| permitted.is_some()).find(is_condition) {
+            return Err(rule_above_error(secret));
+        }
+        return Ok(new.filter_map(|at| with_answer(&config, at, true)).collect());
+    }
     let is_own = |at: &ConfigPath| permitted.is_none_or(|own| at.is_within(own));
     let mut changed = BTreeMap::new();
     for secret in secrets {
@@ -68,10 +100,7 @@ pub(crate) fn schemas_with(
         above.retain(|(at, _)| at.covers(secret));
         for (at, schema) in above.extract_if(.., |(at, _)| !is_own(at)) {
             if has_other_rule(&schema, secret.segments().skip(at.depth())) {
-                return Err(JobError::Declined(format!(
-                    "a schema above your paths has a rule for {secret}: ask an administrator to \
-                     mark it"
-                )));
+                return Err(rule_above_error(secret));
             }
         }
         if above.is_empty() {
@@ -90,12 +119,45 @@ pub(crate) fn schemas_with(
     Ok(changed.into_iter().map(|(at, schema)| (at, Some(schema))).collect())
 }
 
-/// Gives the `wanted` schemas the marks of `config`. If one of them removes a mark, the other
-/// schemas that have it lose it too.
-pub(crate) fn replacing(config: &ConfigTree, wanted: Schemas) -> Schemas {
-    let mut all = Schemas::new();
+fn rule_above_error(secret: &ConfigPath) -> JobError {
+    JobError::Declined(format!(
+        "a schema has a rule that needs {secret} in clear: ask an administrator to mark it"
+    ))
+}
+
+/// Whether the value of this key may decide which rules its neighbours must pass. Once it is a
+/// secret, a later change of them would be judged by its hash.
+fn has_condition_on(schema: &Value, secret: &ConfigPath) -> bool {
+    fn has_entry(part: &Value, fits: &dyn Fn(&str, &Value) -> bool) -> bool {
+        let mut entries = part.as_object().into_iter().flatten();
+        entries.any(|(key, it)| fits(key, it) || has_entry(it, fits))
+            || part.as_array().is_some_and(|items| items.iter().any(|it| has_entry(it, fits)))
+    }
+    let name = secret.segments().last().unwrap_or_default();
+    has_entry(schema, &|key, _| key == name)
+        && has_entry(schema, &|keyword, branch| {
+            ["if", "not", "anyOf", "oneOf"].contains(&keyword)
+                && has_entry(branch, &|key, _| key == name || key == "$ref")
+        })
+}
+
+/// The schema of exactly this path, with the keyword `secret`. `None` if it forbids the path.
+pub(crate) fn with_answer(
+    config: &ConfigTree,
+    at: &ConfigPath,
+    is_secret: bool,
+) -> Option<(ConfigPath, Option<Value>)> {
+    let mut schema = stored_at(config, at).filter(|schema| *schema != true).unwrap_or(json!({}));
+    schema.as_object_mut()?.insert("secret".to_owned(), is_secret.into());
+    Some((at.clone(), Some(schema)))
+}
+
+/// Gives the `wanted` schemas the marks that they would lose. If one of them removes a mark, the
+/// other schemas that have it lose it too.
+pub(crate) fn replacing(state: &State, wanted: Schemas) -> Schemas {
+    let (config, mut all) = (&state.config, Schemas::new());
     for (covered, schema) in &wanted {
-        all.insert(covered.clone(), with_marks(config, covered, schema.clone(), Removal::Allowed));
+        all.insert(covered.clone(), with_marks(state, covered, schema.clone(), Removal::Allowed));
     }
     for (covered, schema) in &wanted {
         for open in schema.iter().flat_map(|schema| opened_paths(covered, schema)) {
@@ -117,25 +179,30 @@ pub(crate) enum Removal {
     Ignored,
 }
 
-/// `schema` with the marks that `config` has at and below `covered`. In place of a schema that is
-/// removed, only its own marks stay.
+/// `schema` with the marks of the one that it replaces. In place of a schema that is removed, only
+/// its marks stay.
 pub(crate) fn with_marks(
-    config: &ConfigTree,
+    state: &State,
     covered: &ConfigPath,
     schema: Option<Value>,
     removal: Removal,
 ) -> Option<Value> {
+    let config = &state.config;
     let Some(mut schema) = schema else {
-        let (mut marks, stored) = (json!({}), stored_at(config, covered)?);
-        if removal == Removal::Ignored && stored == json!({"secret": false}) {
-            return Some(stored);
-        }
-        inherit(&mut marks, &stored, removal);
+        let mut marks = json!({});
+        inherit(&mut marks, &stored_at(config, covered)?, removal);
         return has_secret_mark(&marks).then_some(marks);
     };
-    let sealed = sealed_paths(config, covered).into_iter().filter(|at| !is_opened(config, at));
-    let sealed = sealed.map(|secret| (secret, json!({"secret": true}).into()));
-    for (at, other) in overlapping_schemas(config, covered).into_iter().chain(sealed) {
+    let mut sealed = sealed_paths(config, covered);
+    let mut others = overlapping_schemas(config, covered);
+    sealed.retain(|at| !is_opened(config, at));
+    if state.feature_level >= OWN_MARKS {
+        // A secret without a mark counts as marked, until a schema says `secret: false`.
+        sealed.retain(|at| removal == Removal::Ignored && !is_marked(config, at));
+        others.retain(|(at, _)| at == covered);
+    }
+    let sealed = sealed.into_iter().map(|secret| (secret, json!({"secret": true}).into()));
+    for (at, other) in others.into_iter().chain(sealed) {
         let above = Vec::from_iter(at.segments().skip(covered.depth()));
         let mut below = covered.segments().skip(at.depth());
         if let Some(part) = below.try_fold(&*other, |part, name| subschema(part, &name)) {
@@ -225,20 +292,38 @@ pub(crate) fn keeps_marks(new: &Value, old: &Value) -> bool {
     })
 }
 
-/// A path that `schema` newly marks, and for which a schema that `is_foreign` has a rule. That rule
+/// Whether `schema` says `secret: false` at a path that is a secret now.
+pub(crate) fn opens_secret(config: &ConfigTree, covered: &ConfigPath, schema: &Value) -> bool {
+    let sealed = sealed_paths(config, covered).into_iter().filter(|at| !is_opened(config, at));
+    let marked = opened_paths(covered, schema).into_iter().filter(|at| is_marked(config, at));
+    sealed.chain(marked).any(|at| says_plain((covered, schema), &at))
+}
+
+/// Whether the schema of `covered` says `secret: false` at exactly `at`.
+pub(crate) fn says_plain((covered, schema): (&ConfigPath, &Value), at: &ConfigPath) -> bool {
+    let mut names = at.segments().skip(covered.depth());
+    let part = names.try_fold(schema, |part, name| subschema(part, &name));
+    covered.covers(at) && part.is_some_and(|part| part["secret"] == false)
+}
+
+/// A path that `schema` newly marks, and for which a schema that `is_foreign` has a rule that
 /// would see only the hash.
 pub(crate) fn mark_against_rule(
-    config: &ConfigTree,
+    state: &State,
     (covered, schema): (&ConfigPath, &Value),
     is_foreign: impl Fn(&ConfigPath) -> bool,
 ) -> Option<ConfigPath> {
+    let config = &state.config;
     let new = marked_paths(covered, schema).into_iter().filter(|at| !is_marked(config, at));
     let mut checked = new.map(|at| ConfigPath::from_unchecked(at.as_str().trim_end_matches("/*")));
     checked.find(|secret| {
         overlapping_schemas(config, secret).iter().any(|(at, other)| {
             is_foreign(at)
                 && !has_only_marks(other)
-                && has_other_rule(other, secret.segments().skip(at.depth()))
+                && match state.feature_level {
+                    OWN_MARKS.. => has_condition_on(other, secret),
+                    _ => has_other_rule(other, secret.segments().skip(at.depth())),
+                }
         })
     })
 }
@@ -275,38 +360,26 @@ pub(crate) fn is_marked(config: &ConfigTree, at: &ConfigPath) -> bool {
     any_part(config, at, |part, _| is_secret(part))
 }
 
+/// Whether a schema marks this path, or one below it.
+pub(crate) fn has_marks_within(config: &ConfigTree, at: &ConfigPath) -> bool {
+    let mut near = overlapping_schemas(config, at).into_iter();
+    any_part(config, at, |part, is_own| is_own && has_secret_mark(part))
+        || near.any(|(covered, schema)| at.covers(&covered) && has_secret_mark(&schema))
+}
+
 /// Whether a schema says `secret: false` at this path or above it.
 pub(crate) fn is_declared_plain(config: &ConfigTree, at: &ConfigPath) -> bool {
     any_part(config, at, |part, _| part["secret"] == false)
 }
 
+/// Whether a schema says `secret: false` for a map above this path.
+pub(crate) fn is_in_plain_map(config: &ConfigTree, at: &ConfigPath) -> bool {
+    any_part(config, at, |part, is_own| !is_own && part["secret"] == false)
+}
+
 /// Whether a schema says `secret: false` at exactly this path, and so has removed its mark.
 pub(crate) fn is_opened(config: &ConfigTree, at: &ConfigPath) -> bool {
     any_part(config, at, |part, is_own| is_own && part["secret"] == false)
-}
-
-/// A revision's changes without the marks that a change of values has added, which stay for good.
-pub(crate) fn undoable_changes(record: &JobRecord) -> Vec<Change> {
-    if !is_value_job(&record.name) {
-        return record.change.to_vec();
-    }
-    let by_schema = record.change.iter().flat_map(|change| match &change.value {
-        // The first schema appears as the addition of the whole section.
-        Some(Value::Object(all)) if change.path == "schemas" => {
-            Vec::from_iter(all.iter().map(|(covered, schema)| Change {
-                op: change.op,
-                path: path(&["schemas", covered]).to_string(),
-                old: None,
-                value: Some(schema.clone()),
-            }))
-        }
-        _ => vec![change.clone()],
-    });
-    let is_mark = |it: &Change| {
-        it.path.starts_with("schemas/")
-            && only_adds_marks(parse(it.old.as_ref()).as_ref(), parse(it.value.as_ref()).as_ref())
-    };
-    by_schema.filter(|change| !is_mark(change)).collect()
 }
 
 /// What a schema checks: all but its marks, and the keys that it names only for a mark.
@@ -329,26 +402,29 @@ pub(crate) fn has_only_marks(schema: &Value) -> bool {
     rules(Some(schema)) == json!({})
 }
 
-/// Whether `new` differs from `old` only by marks that stay, so that there is nothing to undo.
-fn only_adds_marks(old: Option<&Value>, new: Option<&Value>) -> bool {
-    let new = new.cloned().unwrap_or(json!({}));
-    let mut kept = new.clone();
-    old.into_iter().for_each(|old| inherit(&mut kept, old, Removal::Ignored));
-    kept == new && rules(old) == rules(Some(&new))
-}
-
-/// What the schemas demand of the secret at this path. A reference needs its whole schema.
+/// What the schemas demand of the secret at this path. A reference needs its whole schema, and a
+/// rule that does not name its key needs the path too.
 pub(crate) fn rules_for_secret(config: &ConfigTree, at: &ConfigPath) -> BTreeSet<String> {
     let schemas = overlapping_schemas(config, at);
     let own = schemas.iter().filter(|(covered, _)| covered.covers(at));
     let parts = own.filter_map(|(covered, schema)| {
-        let mut names = at.segments().skip(covered.depth());
-        let part = names.try_fold(&**schema, |part, name| subschema(part, &name))?;
+        let names = Vec::from_iter(at.segments().skip(covered.depth()));
+        let mut part = &**schema;
+        for name in &names {
+            if has_indirect_rule(part) {
+                return Some(format!("{names:?}{}", rules(Some(schema))));
+            }
+            part = subschema(part, name)?;
+        }
         let text = (!has_only_marks(part)).then(|| rules(Some(part)).to_string())?;
         let has_reference = text.contains("$ref") || text.contains("$dynamicRef");
         Some(if has_reference { text + &rules(Some(schema)).to_string() } else { text })
     });
     parts.collect()
+}
+
+fn has_indirect_rule(schema: &Value) -> bool {
+    INDIRECT_RULES.iter().any(|keyword| schema.get(keyword).is_some())
 }
 
 /// Whether a schema checks the value at these names, and does not mark it.
@@ -357,7 +433,7 @@ fn has_other_rule(schema: &Value, mut names: impl Iterator<Item = impl AsRef<str
         return false;
     }
     let Some(name) = names.next() else { return *schema != true && *schema != json!({}) };
-    if INDIRECT_RULES.iter().any(|keyword| schema.get(keyword).is_some()) {
+    if has_indirect_rule(schema) {
         return true;
     }
     subschema(schema, name.as_ref()).is_some_and(|below| has_other_rule(below, names))
@@ -437,22 +513,6 @@ mod tests {
             inherit(&mut new, &old, Removal::Allowed);
             assert_eq!(new, expected, "{old}");
             assert_eq!(rules(Some(&new)), checked, "{old}");
-        }
-    }
-
-    #[test]
-    fn an_undo_has_nothing_to_do_with_a_new_mark() {
-        let (secret, open) = (json!({"secret": true}), json!({"secret": false}));
-        let typed = json!({"secret": true, "type": "string"});
-        for (old, new, expected) in [
-            (None, Some(&secret), true),
-            (None, Some(&open), true),
-            (Some(&open), Some(&secret), true),
-            (Some(&secret), Some(&open), false),
-            (Some(&secret), Some(&typed), false),
-            (Some(&typed), Some(&secret), false),
-        ] {
-            assert_eq!(only_adds_marks(old, new), expected, "{old:?} {new:?}");
         }
     }
 }

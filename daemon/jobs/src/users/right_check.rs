@@ -2,12 +2,12 @@
 
 use crate::framework::error::invalid_param;
 use crate::framework::params::params;
-use crate::shared::{approvals, free_permits};
+use crate::shared::{approvals, free_permits, key_writes};
 use crate::{Job, JobError, Run, users};
 use serde_json::{Map, Value, json};
-use tiebeam_core::State;
 use tiebeam_core::job::call_validation::check_params;
 use tiebeam_core::job::declaration::{Caller, Declaration, Params, Redaction};
+use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::RpcError;
 
 params! { struct Args<'a> {
@@ -28,7 +28,8 @@ pub(crate) static JOB: Job = Job {
         description: "Runs the same check as a real call, and returns `{allowed: true, rule}` or \
             `{allowed: false, why}`. `params` matters when users may run a job only for \
             themselves or under a permit. An allowed call that needs an approval also gets \
-            `approvers`. Only root and members of exaadm may ask about another user.",
+            `approvers`. An allowed `config_set` of a secret gets `secret_type`, such as `string`. \
+            Only root and members of exaadm may ask about another user.",
         params: Args::PARAMS,
         everyone: true,
         examples: &[
@@ -78,6 +79,12 @@ async fn right_check(run: Run) -> Result<Value, JobError> {
                 && free_permits::covering(&state, run.history(), principal, call).is_none()
             {
                 answer["approvers"] = group.into();
+            }
+            let path = params.get("path").and_then(Value::as_str).filter(|_| name == "config_set");
+            let path =
+                path.and_then(|it| ConfigPath::parse(it).ok()).filter(|it| it.section() == "app");
+            if let Some(kind) = path.and_then(|path| key_writes::type_of_secret(&run, &path)) {
+                answer["secret_type"] = kind.into();
             }
             answer
         }

@@ -1,6 +1,6 @@
 //! A checker must give the result and the text of the whole check, or replicas diverge.
 
-use super::Checker;
+use super::{Checker, Secrets};
 use crate::config::path::{ConfigPath, path};
 use crate::config::tree::{ConfigTree, NARROW_MAX, encode_sealed_secret, merge_patch};
 use crate::config::validation::{Phase, Violation, check_against_schema};
@@ -196,14 +196,25 @@ struct Shares {
 
 /// Asserts that both checks agree on the section `app`, and returns their result.
 fn compare(checker: &Checker, tree: &ConfigTree, shares: &mut Shares) -> Result<(), Violation> {
+    let _ = compare_with(Secrets::AsHashes, checker, tree, &mut Shares::default());
+    compare_with(Secrets::PassedOver, checker, tree, shares)
+}
+
+fn compare_with(
+    secrets: Secrets,
+    checker: &Checker,
+    tree: &ConfigTree,
+    shares: &mut Shares,
+) -> Result<(), Violation> {
     let at = path(&["app"]);
     let node = tree.get(&at).unwrap();
     let value = node.to_redacted_value();
-    let passed = checker.passed.lock().clone();
+    let counts = |pointer: &str| secrets.counts(node, pointer);
+    let passed = checker.passed[secrets as usize].lock().clone();
     let part = checker.prune(vec![&checker.rules], passed.as_ref(), node);
-    let expected = check_against_schema(&at, &checker.schema, &value, Phase::Apply);
+    let expected = check_against_schema(&at, &checker.schema, &value, &counts, Phase::Apply);
     assert_eq!(
-        checker.check(&at, node, Phase::Apply),
+        checker.check(&at, node, secrets, Phase::Apply),
         expected,
         "schema {}\npassed {}\nvalue {value}\npruned {part}",
         checker.schema,

@@ -7,6 +7,7 @@
 //! `TIEBEAM_VALUES_FACTOR` multiplies the 48 cases.
 
 mod model;
+mod neighbours;
 mod secrets;
 
 use super::archive::ArchivingCluster;
@@ -243,7 +244,10 @@ fn run_case(seed: u64, counts: &mut Counts) -> Result<(), (String, String)> {
     let mut steps = Vec::new();
     for _ in 0..STEPS {
         let newest = real.cluster.state.revision;
-        let (user, job, params) = generator.call(first, newest);
+        let (user, job, mut params) = generator.call(first, newest);
+        if ["config_set", "config_change"].contains(&job) && generator.one_in(2) {
+            params["remove_secrets"] = true.into();
+        }
         let has_values = params.get("value").is_some() || job == "config_change";
         let is_planned = has_values && generator.one_in(5);
         let verb = if is_planned { "plans and applies" } else { "runs" };
@@ -285,6 +289,12 @@ mod seeded {
             case.counts.iter().for_each(|(job, count)| *counts.entry(job).or_default() += count);
         }
         assert_eq!(counts.values().filter(|count| **count > 0).count(), 9, "{counts:?}");
+    }
+
+    #[test]
+    fn a_plan_is_stale_only_after_a_change_of_its_own_paths() {
+        let mut seeds = SplitMixRng::new(seed(1));
+        (0..cases() / 4).for_each(|_| neighbours::run_case(seeds.next_u64(), STEPS));
     }
 
     #[test]

@@ -287,6 +287,15 @@ pub fn predict(
             values.undo(sides, user, has_secrets)?;
         }
     }
+    if ["config_set", "config_change"].contains(&job) && params["remove_secrets"] != true {
+        let deleted = Vec::from_iter(params["delete"].as_array().into_iter().flatten());
+        let is_lost = |at: &&str| {
+            revisions.values().next_back().unwrap().0.contains_key(*at)
+                && !values.0.contains_key(*at)
+                && !deleted.iter().any(|it| covers(it.as_str().unwrap(), at))
+        };
+        refuse_for(SECRETS.into_iter().filter(is_lost).map(str::to_owned).collect())?;
+    }
     values.check_schema()?;
     Ok(values)
 }

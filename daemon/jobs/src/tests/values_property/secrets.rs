@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::access::credential_expiry::Now;
 use tiebeam_core::job::declaration::Caller;
-use tiebeam_proto::Outcome;
 use tiebeam_proto::record::is_hidden_secret;
+use tiebeam_proto::{FailureCause, Outcome};
 use tiebeam_testkit::SplitMixRng;
 
 const MAPS: [&str; 3] = ["app/one", "app/two", "app/two/inner"];
@@ -99,7 +99,10 @@ impl Case {
         if (declaration.precheck)(given).is_err() {
             return Ok(());
         }
-        (declaration.state_check)(state, caller, given).map_err(|error| error.message)?;
+        match (declaration.state_check)(state, caller, given) {
+            Err(error) if error.cause == Some(FailureCause::RemovesSecret) => return Ok(()),
+            checked => checked.map_err(|error| error.message)?,
+        }
         let hidden = declaration.secret_param_names(state, given);
         let shown = Vec::from_iter(given.iter().filter(|(name, _)| !hidden.contains(&&***name)));
         let record = self.real.run("root", job, params, false);
@@ -112,7 +115,14 @@ impl Case {
         if record.outcome != Some(Outcome::Ok) {
             return Ok(());
         }
+        let before = self.revisions.values().next_back().unwrap().clone();
         let now = self.note_revision();
+        let mut lost =
+            before.0.iter().filter(|it| is_hidden_secret(it.1) && !now.0.contains_key(it.0));
+        if let Some((at, _)) = lost.next().filter(|_| ["config_set", "config_merge"].contains(&job))
+        {
+            return Err(format!("{at} is removed unnamed"));
+        }
         self.secrets
             .extend(now.0.iter().filter(|it| is_hidden_secret(it.1)).map(|it| it.0.clone()));
         let has_acted = record.result.result_revision.is_some() && !self.secrets.is_empty();
