@@ -137,7 +137,7 @@ def test_string_takes_a_word_literally(cluster, shell, path, word):
     assert revealed(cluster, path) == {"clear": word, "sealed": word}
 
 
-@pytest.mark.parametrize("word", ["0123456", "4711", "1.10", "NO", "null", "1e3", "[a", "{a: 1}"])
+@pytest.mark.parametrize("word", ["0123456", "4711", "1.10", "NO", "null", "1e3", "[a"])
 def test_a_secret_is_always_a_string(cluster, shell, path, word):
     for key, typed in {"bare": word, "quoted": f'"{word}"'}.items():
         assert "warning" not in shell(f"config set {path}/{key} {shlex.quote(typed)} --secret")
@@ -148,11 +148,27 @@ def test_a_secret_is_always_a_string(cluster, shell, path, word):
 @pytest.mark.parametrize("word", ["012345", "{pin: 012345}", "1234567890" * 3])
 def test_a_refusal_does_not_print_a_secret(cluster, shell, path, word):
     cluster.client.config_set(path, "first", secret=True)
-    for command in ("config set", "config_set --path"):
-        value = "--value" * (command != "config set")
-        said = shell(f"{command} {path} {value} {shlex.quote(word)}", status=2)
+    for command in (f"config set {path}-new", f"config_set --path {path} --value"):
+        said = shell(f"{command} {shlex.quote(word)}", status=2)
         assert "quotes" in said and "12345" not in said and "5349" not in said
     assert revealed(cluster, path) == "first"
+
+
+def test_a_word_at_a_marked_path_takes_the_secrets_type(cluster, shell, path):
+    admin, fresh, typed = cluster.client, f"{path}/fresh", f"{path}/typed"
+    cluster.output("config_schema_set", path=path, secrets=[fresh])
+    for word in ("null", "123456", "012345", "[x]", "{a: 1}", "true", "[a"):
+        shell(f"config set {fresh} '{word}'")
+        assert revealed(cluster, fresh) == word
+    for stored, word, expected in [(1, "2", 2), (1, "null", "null"), ({}, "{a: 1}", {"a": 1})]:
+        admin.config_set(typed, stored, secret=True)
+        shell(f"config set {typed} '{word}'")
+        assert revealed(cluster, typed) == expected
+    cluster.output(
+        "config_schema_set", path=f"{path}/pin", schema={"secret": True, "type": "integer"}
+    )
+    shell(f"config set {path}/pin 4711")
+    assert revealed(cluster, f"{path}/pin") == 4711
 
 
 def test_an_empty_secret_needs_quotes(cluster, shell, path, tmp_path):

@@ -40,7 +40,7 @@ impl ConfigEditCommand {
         Ok(jobfile::yaml(&found.result_output.unwrap_or(json!({}))))
     }
 
-    pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
+    pub(super) fn run(mut self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let base_revision = Some(last_change_revision(session, &self.path)?);
         let before = self.read(session)?;
         let file = write_temp_file(&before)?;
@@ -77,6 +77,8 @@ impl ConfigEditCommand {
             params["value"] = value.clone();
             params
         };
+        // The editor has shown each secret.
+        self.flags.may_remove = true;
         let result = self.flags.answer(session, |session, answers| {
             change.confirm_and_run(session, |expected| answers.add_to(params(expected)))
         });

@@ -78,7 +78,7 @@ impl ConfigImportCommand {
             let mut answers = answers.clone();
             if !takes_in.is_empty() {
                 let call = answers.add_to(params(Value::Null));
-                answers.add_secrets(derived_secrets(session, &path, call, &takes_in)?);
+                answers.secrets.extend(derived_secrets(session, &path, call, &takes_in)?);
             }
             change.confirm_and_run(session, |expected| answers.add_to(params(expected)))
         })

@@ -2,42 +2,64 @@
 //! values in a refusal, which leaves no record.
 
 use crate::Error;
+use crate::cli::args::example_command_line::shell_quote;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::prompt;
 use crate::cli::session::CliSession;
 use serde_json::{Value, json};
 use std::io::IsTerminal;
+use tiebeam_proto::FailureCause;
+
+/// Stands for a flag without paths. No argument can have this character.
+const BARE: &str = "\0";
+const HINTED_MAX: usize = 20;
 
 #[derive(clap::Args, Clone, Debug)]
 pub(super) struct SecretFlags {
     /// Encrypt what looks like a secret, or these paths, now and from now on
     #[arg(long, value_name = "PATHS", num_args = 0..=1, require_equals = true)]
-    #[arg(value_delimiter = ',')]
-    pub secret: Option<Vec<String>>,
+    #[arg(value_delimiter = ',', default_missing_value = BARE)]
+    pub secret: Vec<String>,
     /// Store in clear what only looks like a secret, or these paths, now and from now on
     #[arg(long, value_name = "PATHS", num_args = 0..=1, require_equals = true)]
-    #[arg(value_delimiter = ',')]
-    pub plain: Option<Vec<String>>,
+    #[arg(value_delimiter = ',', default_missing_value = BARE)]
+    pub plain: Vec<String>,
+    /// Whether the command shows or confirms the removal of a secret by itself.
+    #[arg(skip)]
+    pub may_remove: bool,
+    /// Whether `--secret` works only with paths here.
+    #[arg(skip)]
+    pub needs_paths: bool,
 }
 
-/// The parameters `secrets` and `plain` of a job.
+pub(super) fn is_bare(flag: &[String]) -> bool {
+    flag.iter().any(|it| it == BARE)
+}
+
+/// Lets a flag without paths stand for this one.
+pub(super) fn narrow(flag: &mut [String], path: &str) {
+    flag.iter_mut().filter(|it| *it == BARE).for_each(|it| path.clone_into(it));
+}
+
+/// The parameters by which a job learns the answers.
 #[derive(Clone)]
 pub(super) struct Answers {
-    secrets: Option<Vec<String>>,
-    plain: Option<Vec<String>>,
+    pub secrets: Vec<String>,
+    plain: Vec<String>,
+    recheck: bool,
+    remove_secrets: bool,
 }
 
 impl Answers {
-    pub fn add_secrets(&mut self, paths: Vec<String>) {
-        if !paths.is_empty() {
-            self.secrets.get_or_insert_default().extend(paths);
-        }
-    }
-
     pub fn add_to(&self, mut params: Value) -> Value {
         for (name, paths) in [("secrets", &self.secrets), ("plain", &self.plain)] {
-            if let Some(paths) = paths {
+            if !paths.is_empty() {
                 params[name] = json!(paths);
+            }
+        }
+        for (name, is_set) in [("recheck", self.recheck), ("remove_secrets", self.remove_secrets)] {
+            if is_set {
+                params[name] = true.into();
             }
         }
         params
@@ -51,31 +73,50 @@ impl SecretFlags {
         session: &mut CliSession,
         mut change: impl FnMut(&mut CliSession, &Answers) -> Result<T, CliError>,
     ) -> Result<T, CliError> {
-        let [all_secret, all_plain] =
-            [&self.secret, &self.plain].map(|it| it.as_ref().is_some_and(Vec::is_empty));
+        let (all_secret, all_plain) = (is_bare(&self.secret), is_bare(&self.plain));
         if all_secret && all_plain {
             let hint = "name the paths of one, as in --secret --plain=app/shop/page_token";
             return Err(CliError::usage_with_hint("--secret contradicts --plain", hint));
         }
-        let mut answers = Answers { secrets: self.secret.clone(), plain: self.plain.clone() };
+        let [secrets, plain] = [&self.secret, &self.plain]
+            .map(|flag| flag.iter().filter(|it| *it != BARE).cloned().collect());
+        let mut answers = Answers { secrets, plain, recheck: all_secret, remove_secrets: false };
         loop {
             let error = match change(session, &answers) {
-                Err(CliError::Call(Error::Rpc(error))) if !error.paths.is_empty() => error,
+                Err(CliError::Call(Error::Rpc(error))) => error,
                 ended => return ended,
             };
-            if all_plain {
-                answers.plain.get_or_insert_default().extend(error.paths);
+            if error.cause == Some(FailureCause::RemovesSecret) && self.may_remove {
+                answers.remove_secrets = true;
+            } else if answers.recheck && error.field.as_deref() == Some("recheck") {
+                // During an upgrade, the master may still lack this parameter.
+                answers.recheck = false;
+            } else if error.paths.is_empty() {
+                return Err(Error::Rpc(error).into());
+            } else if all_plain {
+                answers.plain.extend(error.paths);
             } else if all_secret || ask_to_encrypt(session, &error.paths)? {
-                answers.add_secrets(error.paths.into());
+                answers.secrets.extend(error.paths);
             } else {
-                let paths = error.paths.iter().take(2).map(String::as_str);
-                let paths = Vec::from_iter(paths).join(",");
-                let hint = format!(
-                    "add --secret to encrypt it, or --plain if it is no secret. Each also takes \
-                     paths, as in --secret={paths}"
-                );
+                let hint = self.hint(&error.paths);
                 return Err(Error::Rpc(error.hint(hint)).into());
             }
+        }
+    }
+
+    fn hint(&self, paths: &[String]) -> String {
+        let flag = |count: usize| {
+            format!("--secret={}", shell_quote(&paths[..paths.len().min(count)].join(",")))
+        };
+        match self.needs_paths {
+            true => {
+                format!("add {} to encrypt it, or --plain if it is no secret", flag(HINTED_MAX))
+            }
+            false => format!(
+                "add --secret to encrypt it, or --plain if it is no secret. Each also takes paths, \
+                 as in {}",
+                flag(2)
+            ),
         }
     }
 }

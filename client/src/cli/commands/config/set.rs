@@ -1,9 +1,8 @@
 //! `tiebeam config set`: sets one value below `app`.
 
 use super::preview_and_apply::confirm_diff;
-use super::secret_flags::SecretFlags;
+use super::secret_flags::{self, SecretFlags};
 use super::{params_without_nulls, print_new_revision, run_job};
-use crate::StartOptions;
 use crate::cli::args::file_placeholders::{WithoutLineEnd, expand_file_placeholders};
 use crate::cli::args::job_params::{self, CliJobParamValue};
 use crate::cli::commands::next_step::{self, Intent};
@@ -12,16 +11,17 @@ use crate::cli::output::config_diff;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::output_settings::OutputSettings;
 use crate::cli::session::CliSession;
+use crate::{Error, StartOptions};
 use serde_json::{Value, json};
 use std::io::IsTerminal;
-use tiebeam_proto::ResultObject;
 use tiebeam_proto::record::is_hidden_secret;
+use tiebeam_proto::{FailureCause, ResultObject};
 
 /// Set a value below `app`, and print the diff
 ///
 /// VALUE is YAML: `5`, `true`, `text`, `[a, b]`, `{a: 1}`; '"5"' is a string. A word that YAML
 /// would change, such as `1.10` or `no`, is refused. `{< FILE}` is the file's content. Without
-/// paths, --secret encrypts the whole value as a string, whatever it looks like.
+/// paths, --secret encrypts the whole value as a string. For a map, name its secrets' paths.
 ///
 ///   tiebeam config set app/limits/connections 500 --reason 'ticket 4711'
 ///   tiebeam config set app/shop/password '{< FILE}' --secret
@@ -47,7 +47,7 @@ pub struct ConfigSetCommand {
     /// Store VALUE as a string, exactly as it is
     #[arg(long)]
     string: bool,
-    /// Do not ask before keys of a map are removed
+    /// Do not ask before keys or secrets of a map are removed
     #[arg(long, short)]
     yes: bool,
 }
@@ -67,17 +67,56 @@ impl ConfigSetCommand {
         }
     }
 
+    /// The type that a secret at this path has. `None` if the path is no secret.
+    fn secret_type(&self, session: &mut CliSession) -> Result<Option<String>, CliError> {
+        let question = json!({"job": "config_set", "params": {"path": self.path}});
+        let right = session.client()?.exec("right_check", question, &StartOptions::volatile())?;
+        Ok(right.0.result_output.and_then(|it| it["secret_type"].as_str().map(str::to_owned)))
+    }
+
+    /// Whether an unquoted word is a secret's text, whatever YAML makes of it.
+    fn is_text_of_secret(
+        &self,
+        session: &mut CliSession,
+        parsed: Option<&CliJobParamValue>,
+    ) -> Result<bool, CliError> {
+        let is_given = secret_flags::is_bare(&self.flags.secret);
+        let kind = match parsed.map(|it| &it.value) {
+            Some(Value::Array(_)) => "array",
+            Some(map @ Value::Object(_)) if is_given || !is_hidden_secret(map) => "object",
+            _ if is_given => return Ok(true),
+            Some(Value::Number(_)) => "number",
+            Some(Value::Bool(_)) => "boolean",
+            Some(Value::String(_) | Value::Object(_)) if parsed.is_some_and(is_certain) => {
+                return Ok(false);
+            }
+            _ => "",
+        };
+        if !is_given && self.flags.secret.contains(&self.path) {
+            return Ok(false);
+        }
+        match self.secret_type(session) {
+            Ok(Some(wanted)) => Ok(is_given || wanted != kind),
+            Ok(None) if is_given => Err(CliError::usage_with_hint(
+                "--secret would store this map or list as one string",
+                "leave the flag out to learn the paths of its secrets, and name them as in \
+                 --secret=PATH. If you mean one string, add --string",
+            )),
+            Err(error) if parsed.is_some_and(is_certain) => Err(error),
+            // The word's own fault is the better error.
+            Ok(None) | Err(_) => Ok(false),
+        }
+    }
+
     fn read_value(&self, session: &mut CliSession) -> Result<Value, CliError> {
         self.refuse_swallowed_flag()?;
         let word = self.value.join(" ");
-        let is_secret = self.flags.secret.as_ref().is_some_and(Vec::is_empty);
         let parsed = job_params::parse_value("VALUE", &self.value);
         let is_quoted = word.starts_with(['"', '\'']) && parsed.is_ok() && !self.string;
-        let mut given = match self.string || is_secret && !is_quoted {
-            true => CliJobParamValue::from_json(word.into()),
-            false => parsed?,
-        };
-        let secrets = self.flags.secret.iter().flatten();
+        let is_text =
+            self.string || !is_quoted && self.is_text_of_secret(session, parsed.as_ref().ok())?;
+        let mut given = if is_text { CliJobParamValue::from_json(word.into()) } else { parsed? };
+        let secrets = self.flags.secret.iter();
         let below = secrets.filter_map(|path| Some(path.strip_prefix(&self.path)?.to_owned()));
         given.keep_scalars_as_strings(&Vec::from_iter(below));
         let mut parameters = job_params::CliJobParamsByName::from([(String::new(), given)]);
@@ -88,11 +127,9 @@ impl ConfigSetCommand {
         let value = value.transpose().map_err(|error| {
             CliError::usage_with_hint(error.to_string(), "--string stores VALUE as it is")
         })?;
-        let mut holds_secret = || {
-            let stored = session.client().ok().and_then(|it| it.config_get(&self.path).ok());
-            stored.as_ref().is_some_and(is_hidden_secret)
-        };
-        if !is_quoted && value.as_ref().is_some_and(|it| it == "") && (is_secret || holds_secret())
+        if !is_quoted
+            && value.as_ref().is_some_and(|it| it == "")
+            && (secret_flags::is_bare(&self.flags.secret) || self.secret_type(session)?.is_some())
         {
             return Err(CliError::usage_with_hint(
                 "the secret is empty",
@@ -105,8 +142,7 @@ impl ConfigSetCommand {
     /// A forgotten key, as in `config set app/db 5`, would remove all others. A script may replace
     /// one map by another.
     fn confirm_removals(&self, session: &mut CliSession, params: &Value) -> Result<(), CliError> {
-        // A question that goes into a log would hold a script up unseen.
-        let can_ask = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
+        let can_ask = can_ask();
         if self.yes || self.options.dry_run || !can_ask && params["value"].is_object() {
             return Ok(());
         }
@@ -145,10 +181,12 @@ impl ConfigSetCommand {
         // nulls.
         params["value"] = value.clone();
         // A whole map that is plain would hide its later secrets from the guess.
-        let plain = self.flags.plain.as_mut().filter(|_| !value.is_object());
-        for paths in self.flags.secret.iter_mut().chain(plain).filter(|it| it.is_empty()) {
-            paths.push(self.path.clone());
+        if !value.is_object() {
+            secret_flags::narrow(&mut self.flags.plain, &self.path);
         }
+        secret_flags::narrow(&mut self.flags.secret, &self.path);
+        self.flags.needs_paths = value.is_object() || value.is_array();
+        self.flags.may_remove = self.yes || can_ask();
         let options = self.options.start_options(self.options.dry_run);
         let result = self.flags.answer(session, |session, answers| {
             let params = answers.add_to(params.clone());
@@ -157,10 +195,20 @@ impl ConfigSetCommand {
                 run_job(session, "config_set", params.clone(), start)
             };
             // A request is a record, which must not get a value that nobody has said is safe there.
-            match self.flags.secret {
-                Some(_) => next_step::run_or_ask(session, &options, set),
-                None => set(session, &options),
+            match self.flags.secret.is_empty() {
+                true => set(session, &options),
+                false => next_step::run_or_ask(session, &options, set),
             }
+        });
+        let result = result.map_err(|error| match error {
+            CliError::Call(Error::Rpc(error))
+                if error.cause == Some(FailureCause::RemovesSecret) =>
+            {
+                let hint = "add --yes to remove it. `tiebeam config merge` keeps the keys that you \
+                            leave out";
+                Error::Rpc(error.hint(hint)).into()
+            }
+            other => other,
         })?;
         session.print_result(&render_change_diff(&result, &session.screen))?;
         if self.options.dry_run {
@@ -170,6 +218,15 @@ impl ConfigSetCommand {
         }
         self.options.wait_for_rollouts(session, &result)
     }
+}
+
+/// A question that goes into a log would hold a script up unseen.
+fn can_ask() -> bool {
+    std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
+}
+
+fn is_certain(parsed: &CliJobParamValue) -> bool {
+    parsed.doubt.is_none() && parsed.error.is_none()
 }
 
 /// The diff of a change, or of its dry run.
