@@ -74,20 +74,33 @@ fn condition(query: &Query) -> Result<Option<u64>> {
 /// A client of Consul cannot say whether a value is a secret.
 fn with_own_hint(error: RpcError) -> RpcError {
     let Some(path) = error.paths.first() else { return error };
-    let hint = format!("set it once by `tiebeam config set {path}`, with --secret or --plain");
+    let hint = format!("set it by `tiebeam config set {path} VALUE`, with --secret or --plain");
     error.hint(hint)
 }
 
-async fn run(context: &DispatchContext, job: &str, params: Value, query: &Query) -> Result<bool> {
-    let mut call = JobCall { reason: query.text("reason"), ..JobCall::new(job, params) };
+async fn run(
+    context: &DispatchContext,
+    job: &str,
+    mut params: Value,
+    query: &Query,
+) -> Result<bool> {
     if let Some(index) = condition(query)? {
-        call.params["expect_revision"] = index.into();
+        params["expect_revision"] = index.into();
     }
-    // With an id, a follower can repeat the call at a new master.
-    if context.shared.service.master_location() != MasterLocation::Here {
-        call.request_id = Some(uuid::Uuid::now_v7().to_string());
-    }
-    answer(&context.run_job(call).await.map_err(with_own_hint)?)
+    let call = |params: Value| {
+        // With an id, a follower can repeat the call at a new master.
+        let is_master = context.shared.service.master_location() == MasterLocation::Here;
+        let request_id = (!is_master).then(|| uuid::Uuid::now_v7().to_string());
+        JobCall { reason: query.text("reason"), request_id, ..JobCall::new(job, params) }
+    };
+    let result = match context.run_job(call(params.clone())).await {
+        Err(error) if error.cause == Some(FailureCause::NewSecret) => {
+            params["secrets"] = json!(error.paths);
+            context.run_job(call(params)).await
+        }
+        result => result,
+    };
+    answer(&result.map_err(with_own_hint)?)
 }
 
 fn answer(result: &ResultObject) -> Result<bool> {
