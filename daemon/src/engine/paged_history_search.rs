@@ -5,8 +5,11 @@
 //! content. A record that the caller may not see is never read, so page boundaries reveal nothing
 //! about such records.
 
+use std::borrow::Cow;
 use std::ops::{ControlFlow, RangeInclusive};
+use tiebeam_core::access::user_name_reuse::Visibility;
 use tiebeam_history::content_filter::HistorySearchHit;
+use tiebeam_jobs::Redactor;
 use tiebeam_jobs::shared::affected_resources;
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{ErrorCode, RpcError, report};
@@ -27,6 +30,8 @@ pub struct PagedHistorySearch {
     pub request: HistorySearchRequest,
     /// The user whose own jobs are selected, or `None` for a caller who sees all records.
     pub visible_to: Option<String>,
+    pub viewer: Visibility,
+    pub redactor: Redactor,
 }
 
 /// Tests a record's content against the search criteria that the history's indexes cannot evaluate.
@@ -40,6 +45,11 @@ pub fn match_record(request: &HistorySearchRequest, canonical: &[u8]) -> Option<
 }
 
 impl PagedHistorySearch {
+    /// A search sees only what its caller may read, or a match would confirm a guess.
+    pub fn readable<'a>(&self, canonical: &'a [u8]) -> Cow<'a, [u8]> {
+        self.redactor.redact_shared(&self.viewer, canonical).map_or(canonical.into(), Cow::Owned)
+    }
+
     /// Visits one page of matches, from record `newest` backwards. `visit` returns `Break` to leave
     /// a record for the next page. Returns the record at which that page starts.
     pub fn visit_backwards(
@@ -73,7 +83,7 @@ impl PagedHistorySearch {
                     continue;
                 };
                 read_bytes += canonical.len();
-                let found = match_record(&self.request, canonical);
+                let found = match_record(&self.request, &self.readable(canonical));
                 if found.is_some_and(|found| visit(*index, fields, found).is_break()) {
                     return Ok(Some(*index));
                 }
@@ -104,6 +114,7 @@ impl PagedHistorySearch {
                     continue;
                 };
                 read_bytes += canonical.len();
+                let canonical = &*self.readable(canonical);
                 let is_match = match_record(&self.request, canonical).is_some();
                 if is_match && visit(index, canonical).is_break() || read_bytes >= PAGE_READ_BYTES {
                     return Ok(index + 1);

@@ -153,9 +153,17 @@ pub fn job_addenda(engine: &Engine, id: &str) -> Vec<Value> {
 ///
 /// # Errors
 /// The record cannot be converted to JSON.
-pub fn render_job_file(engine: &Engine, id: &str, record: &JobRecord) -> Result<String, RpcError> {
+pub fn render_job_file(
+    engine: &Engine,
+    id: &str,
+    record: &JobRecord,
+    is_redacted: impl Fn(&[u8]) -> bool,
+) -> Result<String, RpcError> {
     let internal = || RpcError::new(ErrorCode::Internal, "the record cannot be written");
-    if let Ok(Some(archived)) = engine.history.job_record(id) {
+    // The chain's hashes would let a reader test guesses of a withheld value.
+    if let Ok(Some(archived)) = engine.history.job_record(id)
+        && !is_redacted(&archived.canonical)
+    {
         let value = serde_json::from_slice(&archived.canonical).map_err(|_| internal())?;
         return Ok(jobfile::render(&value, &job_addenda(engine, id), Some(&archived.link)));
     }

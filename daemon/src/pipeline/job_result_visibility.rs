@@ -6,8 +6,10 @@ use crate::engine::{Engine, login_validity};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_core::access::user_name_reuse::Visibility;
+use tiebeam_core::job::declaration::Caller;
 use tiebeam_core::raft_proposal::JobOutputSecretRef;
 use tiebeam_core::{State, job};
+use tiebeam_jobs::Redactor;
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{ErrorCode, ResultObject, RpcError};
 use tiebeamd_front::service_trait::{AuthenticatedCaller, RpcCallContext, WebSocketLoginValidity};
@@ -25,7 +27,21 @@ pub fn visible_job_record(
     user: &str,
     id: &str,
 ) -> Result<(Arc<JobRecord>, bool), RpcError> {
-    hide_job_unless_visible(&engine.job_visibility_for_user(user), id, engine.job_record(id))
+    let viewer = engine.job_visibility_for_user(user);
+    let (record, ended) = hide_job_unless_visible(&viewer, id, engine.job_record(id))?;
+    Ok((redact_shared(engine, user, record), ended))
+}
+
+/// A record without the values that a colleague's job must not show to `user`.
+pub fn redact_shared(engine: &Engine, user: &str, record: Arc<JobRecord>) -> Arc<JobRecord> {
+    if record.team.is_none() {
+        return record;
+    }
+    redactor_for(engine, user).shared_record(&engine.job_visibility_for_user(user), record)
+}
+
+pub fn redactor_for(engine: &Engine, user: &str) -> Redactor {
+    Redactor::of(&engine.applied.state(), Caller { user, now: engine.now_for_expiry() })
 }
 
 /// Hides a looked-up job record if the viewer may not see it. A user who cannot see all jobs gets

@@ -4,6 +4,7 @@
 use crate::Run;
 use crate::shared::affected_resources;
 use crate::shared::job_summary::{describe_changes, describe_params};
+use crate::shared::old_secrets::Redactor;
 use serde_json::{Value, json};
 use tiebeam_proto::timeline::narrow_changes_to_path;
 
@@ -13,9 +14,11 @@ pub(super) fn add_job_details(run: &Run, row: &mut Value, path: &str) {
     let job = row["job"].as_str().filter(|_| row["kind"] != "event");
     let Some(record) = job.and_then(|job| run.history().job_record(job)) else { return };
     // A permit with `config_log` gives rows of jobs whose records stay hidden.
-    if !run.caller_job_visibility().can_see_job(&record.user, &record.job, || record.team.clone()) {
+    let viewer = run.caller_job_visibility();
+    if !viewer.can_see(&record) {
         return;
     }
+    let record = Redactor::new(run).shared_record(&viewer, record);
     affected_resources::add_subject_fields(row, &record);
     row["outcome"] = json!(record.outcome);
     if let Some((parent, _)) = record.part_of() {

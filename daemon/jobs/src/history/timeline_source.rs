@@ -32,6 +32,7 @@ pub(super) struct JobHistoryTimelineSource<'a> {
     history: &'a dyn JobHistoryReader,
     state: Arc<State>,
     viewer: Visibility,
+    redactor: Redactor,
     observed: live_state::Observed,
 }
 
@@ -53,8 +54,32 @@ impl<'a> JobHistoryTimelineSource<'a> {
         history: &'a dyn JobHistoryReader,
         observed: live_state::Observed,
     ) -> JobHistoryTimelineSource<'a> {
-        let viewer = run.caller_job_visibility();
-        JobHistoryTimelineSource { run, history, state: run.state(), viewer, observed }
+        let (viewer, redactor) = (run.caller_job_visibility(), Redactor::new(run));
+        JobHistoryTimelineSource { run, history, state: run.state(), viewer, redactor, observed }
+    }
+
+    /// Passes on a record without the values that a colleague's job must not show.
+    fn visit_redacted(
+        &self,
+        found: ScannedHistoryRecord<'_>,
+        visit: RecordVisitor<'_>,
+    ) -> ControlFlow<()> {
+        match self.redactor.redact_shared(&self.viewer, found.canonical) {
+            Some(canonical) => visit(ScannedHistoryRecord { canonical: &canonical, ..found }),
+            None => visit(found),
+        }
+    }
+
+    fn redact_seen(&self, seen: Seen) -> Seen {
+        let record =
+            seen.job.as_deref().filter(|_| !self.viewer.sees_all && !self.viewer.teams.is_empty());
+        let record = record.and_then(|id| self.run.history().job_record(id));
+        let redacted = record
+            .and_then(|it| self.redactor.redact_shared(&self.viewer, &canonical::of_sorted(&*it)));
+        match redacted.map(|it| Seen::read(&it)) {
+            Some(Seen { parameters, change, .. }) => Seen { parameters, change, ..seen },
+            None => seen,
+        }
     }
 
     /// Only the fields that `config_log` shows, so that a new field of records stays hidden.
@@ -85,7 +110,7 @@ impl TimelineSource for JobHistoryTimelineSource<'_> {
         visit: RecordVisitor<'_>,
     ) -> Result<HistoryScanCoverage, TimelineError> {
         let owner = query.own_jobs_only.then_some(&self.viewer);
-        Ok(self.history.scan_records(query, owner, visit)?)
+        Ok(self.history.scan_records(query, owner, &mut |it| self.visit_redacted(it, visit))?)
     }
 
     fn scan_overlapping_jobs(
@@ -94,7 +119,9 @@ impl TimelineSource for JobHistoryTimelineSource<'_> {
         visit: RecordVisitor<'_>,
     ) -> Result<HistoryScanCoverage, TimelineError> {
         let owner = query.own_jobs_only.then_some(&self.viewer);
-        Ok(self.history.scan_overlapping_jobs(query, owner, visit)?)
+        Ok(self
+            .history
+            .scan_overlapping_jobs(query, owner, &mut |it| self.visit_redacted(it, visit))?)
     }
 
     fn scan_config_changes(
@@ -115,14 +142,17 @@ impl TimelineSource for JobHistoryTimelineSource<'_> {
             ..ConfigChangeQuery::default()
         };
         if !is_holder {
-            return Ok(self.history.scan_config_changes(&changes, visit)?);
+            return Ok(self
+                .history
+                .scan_config_changes(&changes, &mut |it| self.visit_redacted(it, visit))?);
         }
-        let redactor = Redactor::new(self.run);
         Ok(self.history.scan_config_changes(&changes, &mut |found| match parse_record(
             found.canonical,
         ) {
-            Some(record) if self.may_see_job(&record.user, &record.job) => visit(found),
-            record => match record.and_then(|it| redactor.restrict_to_path(it, &path)) {
+            Some(record) if self.may_see_job(&record.user, &record.job) => {
+                self.visit_redacted(found, visit)
+            }
+            record => match record.and_then(|it| self.redactor.restrict_to_path(it, &path)) {
                 Some(record) => {
                     let canonical = self.as_in_log(&record).to_string().into_bytes();
                     visit(ScannedHistoryRecord { canonical: &canonical, ..found })
@@ -137,11 +167,12 @@ impl TimelineSource for JobHistoryTimelineSource<'_> {
     }
 
     fn find_job(&self, id: &str) -> Result<Option<Seen>, TimelineError> {
-        Ok(self.run.history().find_job_by_id(id)?)
+        Ok(self.run.history().find_job_by_id(id)?.map(|it| self.redact_seen(it)))
     }
 
     fn job_json(&self, id: &str) -> Result<Option<Vec<u8>>, TimelineError> {
-        Ok(self.run.history().job_record(id).map(|record| canonical::of_sorted(&*record)))
+        let record = self.run.history().job_record(id);
+        Ok(record.map(|it| canonical::of_sorted(&*self.redactor.shared_record(&self.viewer, it))))
     }
 
     fn value(&self, path: &str) -> Result<Option<Value>, TimelineError> {
@@ -149,7 +180,7 @@ impl TimelineSource for JobHistoryTimelineSource<'_> {
     }
 
     fn previous_successful_job(&self, job: &Seen) -> Result<Option<Seen>, TimelineError> {
-        Ok(self.run.history().previous_successful_job(job)?)
+        Ok(self.run.history().previous_successful_job(job)?.map(|it| self.redact_seen(it)))
     }
 
     fn describe_value(
@@ -162,7 +193,8 @@ impl TimelineSource for JobHistoryTimelineSource<'_> {
             Some(revision) => self.run.history().path_at_revision(&path, revision)?,
             None => self.state.config.clone(),
         };
-        let value = config.redacted_value(&path);
+        let mut value = config.redacted_value(&path);
+        value.iter_mut().for_each(|value| self.redactor.redact(&path, value));
         Ok(value.map(|value| rows::shown(&value)))
     }
 

@@ -3,12 +3,17 @@
 
 use crate::Run;
 use crate::shared::app_config_writes::{secret_paths, value_at};
-use crate::shared::config_path_permits::revealable_paths;
+use crate::shared::config_path_permits::paths_revealable_by;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use tiebeam_core::access::user_name_reuse::Visibility;
+use tiebeam_core::job::declaration::Caller;
 use tiebeam_core::saved_plans::is_redacted_secret;
-use tiebeam_core::{ConfigPath, ConfigTree};
+use tiebeam_core::{ConfigPath, ConfigTree, State};
+use tiebeam_proto::canonical;
 use tiebeam_proto::record::{Change, JobRecord};
+use tiebeam_proto::whole_floats::parse_record;
 
 /// Whether `config_get` withholds a part of this value from some callers. Otherwise all who may
 /// read `at` get the same answer.
@@ -17,29 +22,34 @@ pub fn has_withheld_part(config: &ConfigTree, at: &ConfigPath, value: &Value) ->
     secrets.iter().filter_map(|it| value_at(value, at, it)).any(|part| !is_redacted_secret(part))
 }
 
-pub(crate) struct Redactor<'a> {
-    run: &'a Run,
+pub struct Redactor {
+    config: ConfigTree,
     /// The paths whose old values the caller may read.
     open: BTreeSet<ConfigPath>,
 }
 
-impl<'a> Redactor<'a> {
-    pub(crate) fn new(run: &'a Run) -> Redactor<'a> {
-        let open = match run.state().can_see_all_jobs(run.caller()) {
+impl Redactor {
+    pub(crate) fn new(run: &Run) -> Redactor {
+        Redactor::of(&run.state(), run.caller_and_time())
+    }
+
+    pub fn of(state: &State, caller: Caller<'_>) -> Redactor {
+        let open = match state.can_see_all_jobs(caller.user) {
             true => [ConfigPath::root()].into(),
-            false => revealable_paths(run),
+            false => paths_revealable_by(state, caller),
         };
-        Redactor { run, open }
+        Redactor { config: state.config.clone(), open }
     }
 
     pub(crate) fn redact(&self, at: &ConfigPath, value: &mut Value) {
         if at.is_within(&self.open) {
             return;
         }
-        for secret in secret_paths(&self.run.config(), at, value) {
+        for secret in secret_paths(&self.config, at, value) {
             let mut names = secret.segments().skip(at.depth());
             if let Some(part) = names.try_fold(&mut *value, |map, name| map.get_mut(&*name))
                 && !is_redacted_secret(part)
+                && part.get("$secret").is_none()
                 && !secret.is_within(&self.open)
             {
                 *part = json!({"secret": "withheld"});
@@ -53,6 +63,53 @@ impl<'a> Redactor<'a> {
             [old, value].into_iter().flatten().for_each(|value| self.redact(&at, value));
         }
         changes
+    }
+
+    /// A colleague's canonical record, as `viewer` may read it. `None` if that is all of it.
+    pub fn redact_shared(&self, viewer: &Visibility, canonical: &[u8]) -> Option<Vec<u8>> {
+        if viewer.sees_all || viewer.teams.is_empty() {
+            return None;
+        }
+        let whole =
+            json!(parse_record(canonical).filter(|it| !viewer.owns_job(&it.user, &it.job))?);
+        let mut record = whole.clone();
+        self.redact_parts(&mut record);
+        if whole["name"] == "config_get"
+            && let Some(path) = whole["parameters"]["path"].as_str()
+            && let Some(value) = record.pointer_mut("/result/result_output")
+        {
+            self.redact(&ConfigPath::parse(path).unwrap_or_default(), value);
+        }
+        (record != whole).then(|| canonical::to_vec(&record))
+    }
+
+    /// The same for a record that is parsed already.
+    pub fn shared_record(&self, viewer: &Visibility, record: Arc<JobRecord>) -> Arc<JobRecord> {
+        if viewer.sees_all || viewer.owns_job(&record.user, &record.job) {
+            return record;
+        }
+        let redacted = self.redact_shared(viewer, &canonical::of_sorted(&*record));
+        redacted.and_then(|it| parse_record(&it)).map_or(record, Arc::new)
+    }
+
+    /// Parameters, diffs and outputs hold a value beside its `path`, or under its path as the key.
+    fn redact_parts(&self, part: &mut Value) {
+        let of_values =
+            |path: &str| ConfigPath::parse(path).ok().filter(|it| it.section() == "app");
+        let beside = part["path"].as_str().and_then(of_values);
+        match part {
+            Value::Array(items) => items.iter_mut().for_each(|item| self.redact_parts(item)),
+            Value::Object(members) => {
+                for (key, member) in members {
+                    let is_value = ["old", "value"].contains(&key.as_str());
+                    match beside.clone().filter(|_| is_value).or_else(|| of_values(key)) {
+                        Some(at) => self.redact(&at, member),
+                        None => self.redact_parts(member),
+                    }
+                }
+            }
+            _ => {}
+        }
     }
 
     /// Reduces a job's record to its changes at or below `at`. If any change is dropped, the job's

@@ -7,6 +7,7 @@ use crate::engine::history_scan_permits::{SCANS, run_blocking_with_permit};
 use crate::engine::paged_history_search::{PagedHistorySearch, search_failed_error, to_rpc_error};
 use crate::engine::{Engine, record_lookup};
 use serde_json::{Value, json};
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -63,7 +64,9 @@ async fn job_history(
     let mut live = Vec::new();
     if request.cursor.is_none() && !is_count {
         let visible_to = selection.visible_to.as_deref();
-        live = live_job_summaries(&engine.applied.state(), &state, &selection.request, visible_to);
+        live = live_job_summaries(&engine.applied.state(), &state, request, visible_to, |it| {
+            selection.readable(it)
+        });
     }
     if only_live {
         return Ok(json!({"records": live, "cursor": null}));
@@ -107,7 +110,7 @@ pub(super) fn select_for_user(
         tiebeam_jobs::shared::wildcards::refuse(&state.config, "path", path)?;
     }
     request.filter.first_own_job = viewer.first_job;
-    request.filter.teams = viewer.teams;
+    request.filter.teams.clone_from(&viewer.teams);
     request.filter.device = request.filter.device.map(|name| canonical_device_name(&state, name));
     if let Some(parent_id) = &request.filter.parent {
         // The history has no index by parent job, so narrow the search by user and time instead. A
@@ -123,7 +126,14 @@ pub(super) fn select_for_user(
         request.filter.until = request.filter.until.or(last);
     }
     let visible_to = (!viewer.sees_all).then(|| user.to_owned());
-    Ok(PagedHistorySearch { history: engine.history.clone(), request, visible_to })
+    let redactor = crate::pipeline::job_result_visibility::redactor_for(engine, user);
+    Ok(PagedHistorySearch {
+        history: engine.history.clone(),
+        request,
+        visible_to,
+        viewer,
+        redactor,
+    })
 }
 
 /// Resolves a name to the device's canonical name, which records use. An unknown name is returned
@@ -193,6 +203,7 @@ fn live_job_summaries(
     initial: &State,
     request: &HistorySearchRequest,
     visible_to: Option<&str>,
+    readable: impl Fn(&[u8]) -> Cow<'_, [u8]>,
 ) -> Vec<Value> {
     let candidates = state.jobs.values().rev().filter(|job| {
         (job.stage < Stage::Finished || initial.jobs.contains_key(&job.sequence))
@@ -212,7 +223,7 @@ fn live_job_summaries(
         if request.needs_records() {
             let found = crate::engine::paged_history_search::match_record(
                 request,
-                &canonical::of_sorted(&job.record),
+                &readable(&canonical::of_sorted(&job.record)),
             )?;
             found.add_to_summary(&mut summary);
         }
@@ -297,11 +308,14 @@ mod tests {
         let mut state = before.clone();
         state.jobs.insert(7, Arc::new(job));
         let request = HistorySearchRequest::default();
-        let mut records = live_job_summaries(&state, &state, &request, Some("admin"));
+        let mut records =
+            live_job_summaries(&state, &state, &request, Some("admin"), |it| it.into());
         assert_eq!((records.len(), &records[0]["job"]), (1, &json!("11.7")));
-        assert!(live_job_summaries(&state, &state, &request, Some("eve")).is_empty());
         assert!(
-            live_job_summaries(&state, &before, &request, None).is_empty(),
+            live_job_summaries(&state, &state, &request, Some("eve"), |it| it.into()).is_empty()
+        );
+        assert!(
+            live_job_summaries(&state, &before, &request, None, |it| it.into()).is_empty(),
             "it came after the call"
         );
 

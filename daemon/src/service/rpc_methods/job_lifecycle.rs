@@ -239,6 +239,7 @@ async fn wait_for_committed_result(
         // which now lists the nodes that did not apply the change in time.
         let reloaded = engine.job_record(&record.job).ok().flatten().map(|(record, _)| record);
         return reloaded.map_or(answer, |record| {
+            let record = job_result_visibility::redact_shared(engine, caller_name(call), record);
             job_result_visibility::job_result_for_user(engine, call, &record)
         });
     };
@@ -533,7 +534,11 @@ async fn job_file(
     }
     match a.value_at(1) {
         Value::Null => {
-            crate::engine::record_lookup::render_job_file(&engine, id, &record).map(Value::String)
+            let viewer = engine.job_visibility_for_user(caller_name(&call));
+            let redactor = job_result_visibility::redactor_for(&engine, &viewer.user);
+            let is_redacted = |whole: &[u8]| redactor.redact_shared(&viewer, whole).is_some();
+            crate::engine::record_lookup::render_job_file(&engine, id, &record, is_redacted)
+                .map(Value::String)
         }
         _ => command_output::read_full_output(&engine, &record, a.required_string(1)?).await,
     }
