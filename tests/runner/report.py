@@ -45,9 +45,9 @@ def rust_tests(group: str, log: str) -> Iterator[Test]:
         test = Test(group, name, float(seconds or 0))
         if result == "FAILED":
             output = log.partition(f"---- {name} stdout ----\n")[2]
-            output = re.split(
-                r"^(?:---- |failures:|stack backtrace:)", output, flags=re.MULTILINE
-            )[0]
+            output = re.split(r"^(?:---- |failures:|stack backtrace:)", output, flags=re.MULTILINE)[
+                0
+            ]
             test.failure = output[max(output.find("panicked at"), 0) :]
         yield test
 
@@ -107,12 +107,8 @@ def print_budget(outcomes: list[Outcome]) -> None:
     """Only for a run with the whole core. Installing and building are no tests."""
     core = set(os.environ.get("TIEBEAM_CORE", "").split())
     if core and core <= {outcome.group for outcome in outcomes}:
-        spent = sum(
-            outcome.cpu_seconds for outcome in outcomes if outcome.group in core
-        )
-        print(
-            f"the core's tests: {spent:.0f} CPU seconds, of a budget of {CORE_BUDGET_S}"
-        )
+        spent = sum(outcome.cpu_seconds for outcome in outcomes if outcome.group in core)
+        print(f"the core's tests: {spent:.0f} CPU seconds, of a budget of {CORE_BUDGET_S}")
 
 
 def print_failure(group: str, test: str | None, lines: list[str]) -> None:
@@ -135,9 +131,7 @@ def print_failures(results: Path, outcome: Outcome, tests: list[Test]) -> int:
         if test.group == group and test.failure is not None
     }
     if outcome.problems or not failures:
-        failures[None] = (
-            outcome.problems or read_log(results, group).splitlines()[-MESSAGE_LINES:]
-        )
+        failures[None] = outcome.problems or read_log(results, group).splitlines()[-MESSAGE_LINES:]
     for name, lines in failures.items():
         print_failure(group, name, lines)
     if (results / group).exists():
@@ -149,9 +143,7 @@ def main() -> int:
     results = Path(sys.argv[1])
     files = sorted(results.glob("*.json"), key=os.path.getmtime)
     outcomes = [Outcome(**json.loads(file.read_text())) for file in files]
-    tests = [
-        test for outcome in outcomes for test in read_tests(results, outcome.group)
-    ]
+    tests = [test for outcome in outcomes for test in read_tests(results, outcome.group)]
     ran = [test for test in tests if test.skip_reason is None]
 
     if ran:
@@ -162,16 +154,12 @@ def main() -> int:
     print_table(outcomes, ran)
     cpu_seconds = sum(outcome.cpu_seconds for outcome in outcomes)
     peak_gb = max((outcome.peak_bytes for outcome in outcomes), default=0) / 1e9
-    print(
-        f"in all: {sys.argv[2]} s, {cpu_seconds:.0f} CPU seconds, {peak_gb:.1f} GB of test data"
-    )
+    print(f"in all: {sys.argv[2]} s, {cpu_seconds:.0f} CPU seconds, {peak_gb:.1f} GB of test data")
     print_budget(outcomes)
 
     not_run = {test.skip_reason for test in tests if test.skip_reason is not None}
     not_run.update(Path(os.environ["TIEBEAM_NOT_RUN"]).read_text().splitlines())
-    missing = [
-        group for group in sys.argv[3:] if not (results / f"{group}.json").exists()
-    ]
+    missing = [group for group in sys.argv[3:] if not (results / f"{group}.json").exists()]
     if missing:
         not_run.add(f"the groups {' '.join(missing)}")
     if os.environ.get("TIEBEAM_ONLY") and not tests:
@@ -180,9 +168,7 @@ def main() -> int:
     for reason in sorted(not_run):
         print(f"not run: {reason}")
 
-    failed = sum(
-        print_failures(results, each, tests) for each in outcomes if not each.passed
-    )
+    failed = sum(print_failures(results, each, tests) for each in outcomes if not each.passed)
     print(f"\n{sum(test.failure is None for test in ran)} passed, {failed} failed")
     return 1 if failed or missing else 0
 
