@@ -14,6 +14,7 @@ from values.vault import new_password, shell_of
 
 LOG = {"name": "LOG", "value": "info"}
 PAGE = {"name": "PAGE_TOKEN", "value": "first"}
+JSON_LIST = r"'\[.*\]'"
 
 
 @pytest.fixture(params=["administrator", "member", "pipeline"])
@@ -58,7 +59,7 @@ def test_the_hint_for_a_job_names_its_own_flags(team, shell, job):
     for key, flag in {"a": "--secrets", "b": "--plain"}.items():
         line = f"{job} {team.path}/{key} --value '{{password: first, token: second}}'"
         said = shell(line, status=2)
-        shell(f"{line} {hinted(said, flag)} {hinted(said, r'.[[].*[]].')}")
+        shell(f"{line} {hinted(said, flag)} {hinted(said, JSON_LIST)}")
     assert is_encrypted(team, "a/password") and is_encrypted(team, "a/token")
     assert team.cluster.client.config_get(f"{team.path}/b/token") == "second"
 
