@@ -186,6 +186,9 @@ def test_a_key_refused_as_expired_is_replaced_once(
     nodes[0].script.append(expired)
     with pytest.raises(tiebeam.Conflict):
         client.start("echo", request_id="mine")
+    by_cause = {"name": "conflict", "cause": "request_id_expired"}
+    nodes[0].script.append(Refuse(-32007, "other words", by_cause))
+    assert client.start("echo")
 
 
 def test_a_key_that_may_have_run_is_never_replaced(

@@ -247,6 +247,13 @@ async fn an_expired_request_id_is_replaced_once() {
     assert_eq!(keys.len(), 2);
     assert!(uuid::Uuid::parse_str(keys[0].as_str().unwrap()).is_ok());
     assert!(uuid::Uuid::parse_str(keys[1].as_str().unwrap()).is_err(), "no time is in it");
+    let by_cause = |_: &RecordedRequest| {
+        Reply::Error(json!({"code": -32007, "message": "other words",
+            "data": {"name": "conflict", "cause": "request_id_expired", "retryable": false}}))
+    };
+    let member = ca.start(switch_after(1, by_cause, |_| Reply::Result(json!("11.6")))).await;
+    let made = client(&ca, &[&member]).start("x", Value::Null, &StartOptions::default()).await;
+    assert_eq!(made.unwrap(), "11.6");
     // A job that may have started is not resubmitted with a new request id.
     let member = ca.start(switch_after(1, |_| Reply::Disconnect, expired)).await;
     let error = client(&ca, &[&member]).start("x", Value::Null, &StartOptions::default()).await;
