@@ -33,7 +33,7 @@ from lab.team import HOMES, issue_permits
 from values.vault import new_password, revealed
 
 USERS = ["dana", *(pytest.param(user, marks=pytest.mark.long) for user in ("admin", "bob"))]
-# Only these may mark a path as a secret.
+# Only these may mark any path as a secret.
 MARKERS = USERS[:2]
 # The command line would take each for something else, or refuse it.
 WORDS = ["0042", "[section]\nkey = 1\n", "no", "1.10", "{{ name }}", '"open', " padded ", ""]
@@ -159,14 +159,25 @@ def test_a_value_that_only_looks_like_a_secret_is_stored_in_clear(show, cluster,
 
 @pytest.mark.long
 @pytest.mark.parametrize("user", ["bob"])
-def test_a_permit_that_marks_no_secret_is_told_so_and_leaks_none(show, cluster, home):
-    page, password = show({"host": "db1"}), new_password()
+def test_a_permit_to_write_is_enough_to_encrypt(show, cluster, home):
+    page, path, password = show({"host": "db1"}), f"{home}/db_password", new_password()
     button(page, "Set a value").click()
-    fill(page, path=f"{home}/db_password", value=password)
+    fill(page, path=path, value=password)
+    assert password not in json.dumps(recorded(cluster, preview_and_start(page), home))
+    assert revealed(cluster, path) == password != cluster.client.config_get(path)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("user", ["dana"])
+def test_a_map_that_lacks_a_secret_is_refused_with_the_way_out(show, cluster, home):
+    page = show({"db": {"pw": "first"}}, secrets=[f"{home}/db/pw"])
+    button(page, "Set a value").click()
+    choose_type(page, "list or map")
+    fill(page, path=f"{home}/db", value="{port: 1}")
     button(page, "Preview").click()
-    expect(page.get_by_role("alert")).to_contain_text("ask an administrator")
-    later = cluster.client.config_set(f"{home}/host", "db2")
-    assert password not in json.dumps(recorded(cluster, later.job_id, home))
+    expect(page.get_by_role("alert")).to_contain_text(f"{home}/db/pw")
+    expect(page.get_by_role("alert")).to_contain_text("remove_secrets")
+    expect(field(page, "remove_secrets")).to_have_count(1)
 
 
 def test_a_secret_keeps_its_digits(show, cluster, home):

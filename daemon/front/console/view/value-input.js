@@ -90,11 +90,7 @@ export class ValueInput {
     const plain = this.suspects.filter((it) => this.plain.includes(it));
     const named = this.type === "list or map" ? this.secrets.map((below) => path + below) : [];
     const secrets = [...named, ...this.suspects.filter((it) => !plain.includes(it))];
-    const answers = { ...(plain.length && { plain }), ...(secrets.length && { secrets }) };
-    // The editor has shown the map's secrets, and its diff shows which of them go.
-    const shown = this.seen?.path === path && !isSecret(this.seen.value) && this.seen.value;
-    const hasSecrets = JSON.stringify(shown || null).includes('{"secret":');
-    return { value, ...answers, ...(hasSecrets && { remove_secrets: true }) };
+    return { value, ...(plain.length && { plain }), ...(secrets.length && { secrets }) };
   }
 
   /**

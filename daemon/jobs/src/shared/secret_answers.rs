@@ -106,10 +106,11 @@ pub(crate) fn check_values(
     }
     let args = Args::read(params);
     if !args.remove_secrets {
-        replaced_maps::refuse(
-            access.param,
-            &replaced_maps::unnamed_secrets(&state.config, access),
-        )?;
+        let unnamed = replaced_maps::unnamed_secrets(&state.config, access);
+        replaced_maps::refuse(access.param, &unnamed).map_err(|mut error| {
+            error.hint = error.hint.map(|it| it + ". A call can give `remove_secrets: true`");
+            error
+        })?;
     }
     let is_open =
         |at: &ConfigPath| !at.is_within(&answers.secrets) && !at.is_within(&answers.plain);
