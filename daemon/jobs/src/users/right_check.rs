@@ -5,9 +5,9 @@ use crate::framework::params::params;
 use crate::shared::{approvals, free_permits, key_writes};
 use crate::{Job, JobError, Run, users};
 use serde_json::{Map, Value, json};
+use tiebeam_core::State;
 use tiebeam_core::job::call_validation::check_params;
 use tiebeam_core::job::declaration::{Caller, Declaration, Params, Redaction};
-use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::RpcError;
 
 params! { struct Args<'a> {
@@ -80,10 +80,11 @@ async fn right_check(run: Run) -> Result<Value, JobError> {
             {
                 answer["approvers"] = group.into();
             }
-            let path = params.get("path").and_then(Value::as_str).filter(|_| name == "config_set");
-            let path =
-                path.and_then(|it| ConfigPath::parse(it).ok()).filter(|it| it.section() == "app");
-            if let Some(kind) = path.and_then(|path| key_writes::type_of_secret(&run, &path)) {
+            if let Some(values) = job.declaration.values
+                && let [(path, _)] = values(&state.config, &admitted).set.as_slice()
+                && path.section() == "app"
+                && let Some(kind) = key_writes::type_of_secret(&run, path)
+            {
                 answer["secret_type"] = kind.into();
             }
             answer
