@@ -10,6 +10,12 @@ const TOKEN_PREFIXES: &str = "tba_ ghp_ gho_ ghu_ ghs_ ghr_ github_pat_ glpat- g
     AGE-SECRET-KEY-1 sk_live_ sk_test_ rk_live_ rk_test_ whsec_ shpat_ shpss_ SG. xkeysib- sk- \
     hf_ gsk_ r8_";
 
+/// Each form of a secret in this file has one of these texts, in some case of its letters.
+pub(super) fn signs() -> impl Iterator<Item = &'static str> {
+    let others = ["private key", "eyJ", "bearer ", "basic ", "://", "@tcp(", "password"];
+    TOKEN_PREFIXES.split(' ').chain(others)
+}
+
 /// How a value begins and ends that a program replaces or decrypts.
 const REFERENCES: [(&str, &str); 17] = [
     ("$(", ")"),

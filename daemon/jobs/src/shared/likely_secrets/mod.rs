@@ -12,8 +12,10 @@ mod tests;
 pub(crate) use forms::{has_private_key, is_url_with_password};
 pub(crate) use names::deciding_key;
 
+use aho_corasick::AhoCorasick;
 use names::Name;
 use serde_json::Value;
+use std::sync::LazyLock;
 use tiebeam_proto::record::is_hidden_secret;
 
 const QUOTES: [char; 2] = ['"', '\''];
@@ -21,17 +23,33 @@ const QUOTES: [char; 2] = ['"', '\''];
 /// The likely secrets in the value at this key. Of a text with several lines, each is its line.
 pub(crate) fn find(key: &str, value: &Value) -> Vec<String> {
     let mut found = Vec::new();
-    collect(Name::of(key), value, &mut found);
+    collect(name_of(key), value, &mut found);
     found
+}
+
+/// Whether a text has any sign of a secret's name or form. Few texts have one, and this takes one
+/// pass, where the rules take dozens.
+fn has_sign(text: &str) -> bool {
+    static SIGNS: LazyLock<Option<AhoCorasick>> = LazyLock::new(|| {
+        let signs = names::signs().chain(forms::signs());
+        AhoCorasick::builder().ascii_case_insensitive(true).build(signs).ok()
+    });
+    SIGNS.as_ref().is_none_or(|signs| signs.is_match(text))
+}
+
+fn name_of(key: &str) -> Name {
+    if has_sign(key) { Name::of(key) } else { Name::Ordinary }
 }
 
 fn collect(name: Name, value: &Value, found: &mut Vec<String>) {
     match value {
+        Value::String(text) if name == Name::Ordinary && !has_sign(text) => {}
         Value::String(text) if text.trim().contains('\n') => {
             if has_private_key(text) || name > Name::Key && rules::is_secret(name, text) {
                 found.push(text.clone());
             }
-            let lines = text.lines().map(str::trim).filter(|line| !line.starts_with('#'));
+            let lines =
+                text.lines().map(str::trim).filter(|it| !it.starts_with('#') && has_sign(it));
             let lines = lines.filter(|it| has_secret(Name::Ordinary, it) || is_directive(it));
             found.extend(lines.map(str::to_owned));
         }
@@ -45,7 +63,7 @@ fn collect(name: Name, value: &Value, found: &mut Vec<String>) {
             let variable = value["name"].as_str().zip(members.get("value"));
             for (key, member) in members.iter().map(|(key, it)| (key.as_str(), it)).chain(variable)
             {
-                collect(Name::of(key), member, found);
+                collect(name_of(key), member, found);
             }
         }
         _ => {}
@@ -94,5 +112,5 @@ fn is_secret_setting(name: &str, value: &str) -> bool {
     let is_name = name.chars().all(|it| it.is_alphanumeric() || "._-[]".contains(it));
     // These begin a reference, a placeholder, a file's path, or a block of YAML.
     let is_elsewhere = value.starts_with(['$', '{', '[', '<', '/', '|', '>', '#']);
-    is_name && !is_elsewhere && rules::is_secret(Name::of(name), value)
+    is_name && !is_elsewhere && rules::is_secret(name_of(name), value)
 }
