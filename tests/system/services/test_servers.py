@@ -10,9 +10,9 @@ import tiebeam
 
 from lab.answers import ask, assert_names, wait_for_answer
 from lab.buckets import session
-from lab.cluster import PATIENCE, wait_for
+from lab.cluster import PATIENCE, program, wait_for
 from lab.releases import daemon_of
-from lab.render import Server, mark_secret
+from lab.render import Renderer, Server, mark_secret
 from lab.servers import (
     SILENT_S,
     counts,
@@ -215,6 +215,19 @@ def test_a_wait_ends_with_its_time_or_the_first_failure(cluster, service):
     report(service, "bad", error=FAILURE)
     assert FAILURE in command(service, "--wait", "1h", status=1).stdout
     assert not list(cluster.client.history(name="template_servers"))
+
+
+def test_a_change_whose_wait_loses_the_cluster_does_not_look_unstarted(make_cluster, tmp_path):
+    cluster = make_cluster()
+    service = Service(cluster)
+    service.set("old")
+    report(service, "slow", tried=None)
+    argv = [program("tiebeam"), "config", "set", service.path, "new", "--wait", "--retry-for", "5"]
+    with service, Renderer(argv, cluster.cli_environment(), tmp_path / "log") as waiting:
+        waiting.wait_for_log("waiting for servers")
+        cluster.nodes[0].kill9()
+        assert waiting.process.wait(PATIENCE) == 5
+        assert "cannot wait for it" in waiting.log()
 
 
 @pytest.mark.long
