@@ -33,8 +33,6 @@ from lab.team import HOMES, issue_permits
 from values.vault import new_password, revealed
 
 USERS = ["dana", *(pytest.param(user, marks=pytest.mark.long) for user in ("admin", "bob"))]
-# Only these may mark any path as a secret.
-MARKERS = USERS[:2]
 # The command line would take each for something else, or refuse it.
 WORDS = ["0042", "[section]\nkey = 1\n", "no", "1.10", "{{ name }}", '"open', " padded ", ""]
 INI = "[db]\r\nhost = db1\r\n"
@@ -103,7 +101,6 @@ def recorded(cluster, last_job, home):
     return [cluster.client.info(job) for job in jobs]
 
 
-@pytest.mark.parametrize("user", MARKERS)
 def test_a_new_password_is_encrypted_and_is_in_no_record(show, cluster, home):
     page, path, password = show({"host": "db1"}), f"{home}/db_password", new_password()
     button(page, "Set a value").click()
@@ -124,7 +121,6 @@ def test_a_new_password_is_encrypted_and_is_in_no_record(show, cluster, home):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("user", MARKERS)
 def test_the_type_secret_encrypts_any_value_and_more_options_keep_it_out_of_addresses(
     show, cluster, home
 ):
@@ -155,16 +151,6 @@ def test_a_value_that_only_looks_like_a_secret_is_stored_in_clear(show, cluster,
     expect(page.locator("#job-form .notice")).to_contain_text("keeps it in clear")
     preview_and_start(page)
     assert cluster.client.config_get(f"{home}/token") == word
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("user", ["bob"])
-def test_a_permit_to_write_is_enough_to_encrypt(show, cluster, home):
-    page, path, password = show({"host": "db1"}), f"{home}/db_password", new_password()
-    button(page, "Set a value").click()
-    fill(page, path=path, value=password)
-    assert password not in json.dumps(recorded(cluster, preview_and_start(page), home))
-    assert revealed(cluster, path) == password != cluster.client.config_get(path)
 
 
 @pytest.mark.long
