@@ -1,6 +1,5 @@
 """A new user turns her one-time secret into a password with `tiebeam login`."""
 
-import itertools
 import os
 import pty
 import select
@@ -9,16 +8,15 @@ import termios
 
 import pytest
 
-from lab.cluster import PASSWORD, PATIENCE, need, program, wait_for
+from lab.cluster import PASSWORD, PATIENCE, need, new_id, program, wait_for
 from lab.shell import Shell
 
 CHOSEN = "her own pässword"
-_numbers = itertools.count(3000)
 
 
 class Newcomer:
     def __init__(self, cluster, home):
-        number = next(_numbers)
+        number = new_id()
         self.name = f"user{number}"
         account = {"userid": number, "group": "exausers", "login_enabled": True}
         self.secret = cluster.output("user_create", account, username=self.name)["one_time_secret"]

@@ -2,7 +2,6 @@
 
 import contextlib
 import datetime
-import itertools
 import json
 import socket
 import ssl
@@ -10,7 +9,7 @@ import ssl
 import httpx
 import tiebeam
 
-from lab.cluster import PASSWORD, PATIENCE, need, wait_for
+from lab.cluster import PASSWORD, PATIENCE, need, new_id, wait_for
 from lab.neighbour import serving
 from lab.prometheus import FILES
 from lab.records import wait_for_record
@@ -20,7 +19,6 @@ SINCE = "2026-01-05T03:07:10.123456789Z"
 # A machine on loopback is only `hung` where the system ignores pings.
 RULE = {"when": {"state": ["hung", "partly"]}, "do": "device_reboot"}
 RESET = ["ForceRestart"]
-_numbers = itertools.count(3500)
 
 
 @contextlib.contextmanager
@@ -50,7 +48,7 @@ class Sender:
     """The user and the token of the manual's recipe. Without `devices`, an administrator."""
 
     def __init__(self, cluster, devices=None, uses=20):
-        number = next(_numbers)
+        number = new_id()
         self.cluster, self.user = cluster, f"alerts{number}"
         group = "exausers" if devices else "exaadm"
         cluster.output("user_create", username=self.user, userid=number, group=group)
@@ -90,9 +88,7 @@ class Sender:
 
     def jobs(self):
         # The history has a job only after a later entry of the log.
-        wait_for_record(
-            self.cluster, self.cluster.client.config_set("app/n", next(_numbers)).job_id
-        )
+        wait_for_record(self.cluster, self.cluster.client.config_set("app/n", new_id()).job_id)
         return [row for row in self.cluster.client.history(user=self.user) if "job" in row]
 
 

@@ -1,6 +1,5 @@
 """What `what_happened` and `config_log` say, and what they must not claim."""
 
-import itertools
 import re
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
@@ -8,15 +7,13 @@ from datetime import UTC, datetime, timedelta
 import pytest
 import tiebeam
 
-from lab.cluster import PASSWORD, wait_for
+from lab.cluster import PASSWORD, new_id, wait_for
 from lab.records import wait_for_record
 from lab.shell import Shell
 from lab.site import open_site
 
 COMMANDS = {"exec.enabled": True, "exec.allow": "/bin/sh"}
 ALL_CLEAR = "had no outage"
-
-_user_ids = itertools.count(3001)
 
 
 @pytest.fixture(scope="module")
@@ -57,7 +54,7 @@ def rows_of(answer, what):
 
 
 def create_user(cluster, name, group, **more):
-    login = {"username": name, "password": PASSWORD, "userid": next(_user_ids)}
+    login = {"username": name, "password": PASSWORD, "userid": new_id()}
     return cluster.exec("user_create", group=group, **login, **more).check().job_id
 
 

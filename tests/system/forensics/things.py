@@ -1,13 +1,12 @@
 """How a thing of each kind is made and deleted."""
 
 import io
-import itertools
 import tarfile
 from dataclasses import dataclass
 
 from lab import buckets
 from lab.bmcs import image_bytes
-from lab.cluster import Node, own_address
+from lab.cluster import Node, new_id, own_address
 from lab.plugins import write_plugin
 from lab.records import wait_for_record
 
@@ -20,8 +19,6 @@ FURTHER_KINDS = (
 )
 KINDS = MAIN_KINDS + FURTHER_KINDS
 SETTINGS = {"kept": "deadline_s", "gone": "commit_wait_ms", "never": "never"}
-
-_ids = itertools.count(5001)
 
 
 @dataclass
@@ -52,7 +49,7 @@ def make_things(site, alice, bob, kinds, recipes_of):
         recipes = recipes_of(site, word, {kind: name_of(kind, word) for kind in kinds})
         for kind in kinds:
             (job, deleting_job), key, fields, *deleting_fields = recipes[kind]
-            name, reason = name_of(kind, word), f"order {next(_ids)}"
+            name, reason = name_of(kind, word), f"order {new_id()}"
             made = alice.exec(job, key | fields, reason=reason)
             if kind == "permit":
                 name, key = str(made.output["permit"]), {"permit": made.output["permit"]}
@@ -60,7 +57,7 @@ def make_things(site, alice, bob, kinds, recipes_of):
             if word == "gone":
                 deletions.append((kind, deleting_job, key | dict(*deleting_fields)))
     for kind, job, params in reversed(deletions):
-        reason = f"cleanup {next(_ids)}"
+        reason = f"cleanup {new_id()}"
         things["gone", kind].facts = ("bob", bob.exec(job, params, reason=reason).job_id, reason)
     wait_for_record(site.cluster, things["gone", kinds[0]].facts[1])
     return things
@@ -76,7 +73,7 @@ def main_recipes(site, word, name):
         "group": (
             ("group_create", "group_delete"),
             {"groupname": name["group"]},
-            {"groupid": next(_ids)},
+            {"groupid": new_id()},
         ),
         "token": (
             ("token_create", "token_revoke"),
@@ -110,7 +107,7 @@ def further_recipes(site, word, name):
         "user": (
             ("user_create", "user_delete"),
             {"username": name["user"]},
-            {"userid": next(_ids), "group": "exausers"},
+            {"userid": new_id(), "group": "exausers"},
         ),
         "permit": (
             ("permit_issue", "permit_revoke"),

@@ -1,7 +1,6 @@
 """A cluster with the two-person rule. `admin` asks, and the auditor `lea` approves."""
 
 import contextlib
-import itertools
 import os
 import re
 from datetime import UTC, datetime, timedelta
@@ -10,12 +9,11 @@ import httpx
 import pytest
 import tiebeam
 
-from .cluster import PASSWORD, PATIENCE, lacking
+from .cluster import PASSWORD, PATIENCE, lacking, new_id
 from .receiver import Receiver
 from .shell import Shell
 
 REFUSAL = "this needs an approval by the group leads"
-_numbers = itertools.count(5000)
 
 
 class Rule:
@@ -36,7 +34,7 @@ class Rule:
         self.is_on = False
 
     def user(self, name, group, *more):
-        login = {"username": name, "userid": next(_numbers), "password": PASSWORD}
+        login = {"username": name, "userid": new_id(), "password": PASSWORD}
         self.run("user_create", login, group=group, additional_groups=list(more))
         return self.cluster.connect(name)
 
@@ -86,7 +84,7 @@ def settings(**values):
 
 def new_value():
     """Parameters of `config_set` for a path that no other call has."""
-    return {"path": f"app/prod/port{next(_numbers)}", "value": 443}
+    return {"path": f"app/prod/port{new_id()}", "value": 443}
 
 
 def in_hours(hours):

@@ -2,6 +2,7 @@
 
 import contextlib
 import http.client
+import itertools
 import json
 import os
 import secrets
@@ -34,6 +35,12 @@ SETTINGS = {
 QUICK_ELECTIONS = {"raft.election_ticks": 20}
 
 _claims = []
+_ids = itertools.count(7000)
+
+
+def new_id():
+    """An id for a user or a group. All helpers share the counter, because they share clusters."""
+    return next(_ids)
 
 
 def program(name):
@@ -308,7 +315,7 @@ class Cluster:
     def user(self, name, group):
         """Makes a user with the password `PASSWORD`, and returns their client."""
         login = {"username": name, "password": PASSWORD, "login_enabled": True}
-        self.output("user_create", userid=2000 + len(self._clients), group=group, **login)
+        self.output("user_create", userid=new_id(), group=group, **login)
         return self.connect(name)
 
     def node(self, node_id):

@@ -1,7 +1,6 @@
 """Clients that wait in `events` or `values`. They need no threads, so there can be thousands."""
 
 import http.client
-import itertools
 import json
 import resource
 import ssl
@@ -10,11 +9,10 @@ from concurrent.futures import ThreadPoolExecutor
 import tiebeam
 
 from .buckets import session
-from .cluster import PASSWORD, PATIENCE, lacking, wait_for
+from .cluster import PASSWORD, PATIENCE, lacking, new_id, wait_for
 
 # The longest wait of `events`. It exceeds PATIENCE, so its end cannot pass for a wake-up.
 POLL_S = 300
-_numbers = itertools.count(4000)
 
 
 def metrics(cluster, node):
@@ -98,7 +96,7 @@ class Service:
     """A new user with a token, who may read only `path`. A `with` closes their watchers."""
 
     def __init__(self, cluster, **permit):
-        number = next(_numbers)
+        number = new_id()
         self.cluster = cluster
         self.name = f"service{number}"
         self.parent = f"app/{self.name}"

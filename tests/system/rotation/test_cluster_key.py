@@ -1,6 +1,5 @@
 """A new cluster key, by `cluster_key_rotate` and by the removal of a node."""
 
-import itertools
 import json
 
 import pytest
@@ -8,14 +7,12 @@ import tiebeam
 
 from lab.approvals import in_hours
 from lab.buckets import session
-from lab.cluster import PASSWORD, Cluster, Node, program, wait_for
+from lab.cluster import PASSWORD, Cluster, Node, new_id, program, wait_for
 from lab.releases import daemon_of
 from lab.restore import back_up
 from lab.shell import Shell
 from lab.watchers import Service, wait_for_watchers
 from rotation.callers import wait_for_new_user
-
-_user_ids = itertools.count(3000)
 
 
 @pytest.fixture(scope="module", params=[pytest.param(1, marks=pytest.mark.long), 3])
@@ -46,7 +43,7 @@ def assert_readable(cluster, path):
 
 
 def one_time_secret(cluster, name):
-    user = {"username": name, "userid": next(_user_ids), "group": "exaadm", "login_enabled": True}
+    user = {"username": name, "userid": new_id(), "group": "exaadm", "login_enabled": True}
     return cluster.output("user_create", user)["one_time_secret"]
 
 
@@ -190,7 +187,7 @@ def test_an_open_wait_gets_its_result_but_no_secret(cluster):
         # A slow machine needs a longer delay.
         for delay_s in (3, 15, 45):
             service.token, name = cluster.connect().login().token, f"waited{delay_s}s"
-            waiting = wait_for_new_user(service, name, next(_user_ids), delay_s)
+            waiting = wait_for_new_user(service, name, new_id(), delay_s)
             rotation = service.connect().send("job_exec", "cluster_key_rotate", {}).result()
             assert rotation["result_output"]["number"] == key_info(cluster)["number"]
             if name not in str(cluster.output("user_list")):

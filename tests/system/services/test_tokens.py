@@ -10,10 +10,9 @@ import pytest
 import tiebeam
 
 from lab.buckets import problems, session
-from lab.cluster import PASSWORD, PATIENCE, Node, wait_for
+from lab.cluster import PASSWORD, PATIENCE, Node, new_id, wait_for
 
 JOBS = "get set merge delete log diff blame undo"
-_numbers = itertools.count(3000)
 
 
 @pytest.fixture(scope="module")
@@ -23,7 +22,7 @@ def cluster(make_module_cluster):
 
 def new_account(cluster, paths=None, group="exausers", ttl_s=None, **permit):
     """Returns the name and the token of a new user without a password."""
-    number = next(_numbers)
+    number = new_id()
     name = f"ci.{number}@example.org"
     cluster.output("user_create", username=name, userid=number, group=group, login_enabled=True)
     if paths:
@@ -132,7 +131,7 @@ def test_a_token_ends_with_its_account(cluster):
         cluster.output(job, params, username=name)
         again = {"username": name, "login_enabled": True}
         if job == "user_delete":
-            cluster.output("user_create", again, userid=next(_numbers), group="monitor")
+            cluster.output("user_create", again, userid=new_id(), group="monitor")
         cluster.output("user_modify", again)
         assert statuses(cluster, token) == [401] * 3
 

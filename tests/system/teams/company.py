@@ -1,21 +1,17 @@
 """Teams, each with a group, a permit for its path, and members who have API tokens."""
 
-import itertools
-
 import pytest
 import tiebeam
 
-from lab.cluster import PATIENCE
+from lab.cluster import PATIENCE, new_id
 from lab.shell import Shell
-
-_numbers = itertools.count(4000)
 
 
 class Person(tiebeam.Client):
     """A new user's client. `shell` is their command line."""
 
     def __init__(self, cluster, *groups):
-        number = next(_numbers)
+        number = new_id()
         self.cluster, self.username = cluster, f"user{number}"
         account = {"userid": number, "group": "exausers", "additional_groups": groups}
         cluster.output("user_create", account, username=self.username, login_enabled=True)
@@ -59,7 +55,7 @@ class Person(tiebeam.Client):
 
 
 def add_group(cluster, name):
-    cluster.output("group_create", groupname=name, groupid=next(_numbers))
+    cluster.output("group_create", groupname=name, groupid=new_id())
 
 
 def issue(cluster, to, *may, **params):
@@ -71,7 +67,7 @@ class Team:
     """`ci` and `dana` are its members. Without `may`, it has no permit."""
 
     def __init__(self, cluster, name=None, may=("team",), **permit):
-        self.cluster, self.name = cluster, name or f"team{next(_numbers)}"
+        self.cluster, self.name = cluster, name or f"team{new_id()}"
         self.path, self.holder = f"app/{self.name}", f"group:{self.name}"
         add_group(cluster, self.name)
         self.permit = (
