@@ -50,7 +50,7 @@ const POINTERS: &str = "algorithm annotation arn backend dir enabled engine file
 /// Last words that name a stage, and say nothing about the value.
 const STAGES: &str = "dev development live local preprod prod production qa stage staging test uat";
 
-/// Each name that is not ordinary has one of these texts, in some case of its letters.
+/// A key is ordinary unless it has one of these texts whole, in some case of its letters.
 pub(super) fn signs() -> impl Iterator<Item = &'static str> {
     let words = ENDINGS.iter().chain(&LAST_WORDS).flat_map(|(_, words)| words.split(' '));
     words.chain(WEAK_PLURALS.map(|it| it.trim_start_matches('_')))

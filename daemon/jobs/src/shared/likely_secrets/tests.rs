@@ -53,6 +53,7 @@ fn a_pointer_to_a_secret_passes() {
         ("COMMIT", "7d1f0c9ab34e56f8a90b12cd7d1f0c9ab34e56f8"),
         ("IMAGE", "shop@sha256:7d1f0c9ab34e56f8a90b12cd7d1f0c9ab34e56f8"),
         ("AUTH", "oidc"),
+        ("APP_WD", "build"),
         ("SORT_KEYS", "name,created_at"),
         ("max_tokens", "auto"),
         ("S3_ACCESS_KEY", "shop"),
