@@ -48,7 +48,8 @@ def steps(page, root=CHECKOUT):
 
 
 def shape(output):
-    """An output without what differs from run to run: numbers, hashes, and line breaks."""
+    """An output without what differs from run to run: numbers, hashes, waits and line breaks."""
+    output = re.sub(r"^waiting for servers .*", "", output, flags=re.M)
     output = re.sub(r"sha256:\w+|\{\".*…|^pending: .*| \(masters: [^)]*\)", "", output, flags=re.M)
     return " ".join(re.sub(r"\d+", "0", output).split())
 
