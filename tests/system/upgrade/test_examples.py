@@ -222,13 +222,9 @@ def test_the_python_clients_examples_run(release, make_cluster):
 
 def library(artifacts, name):
     # Build scripts and macros have copies of their own, which are not optimised.
-    (file,) = (
-        file
-        for it in artifacts
-        if it["target"]["name"] == name and it["profile"]["opt_level"] != "0"
-        for file in it["filenames"]
-        if file.endswith(".rlib")
-    )
+    copies = [it for it in artifacts if it["target"]["name"] == name and not it["executable"]]
+    built = max(copies, key=lambda it: it["profile"]["opt_level"])
+    (file,) = (file for file in built["filenames"] if file.endswith(".rlib"))
     return file
 
 
