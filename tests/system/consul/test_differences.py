@@ -100,7 +100,10 @@ PUT odd/$sealed 1 ! a name is reserved
 GET /v1/kv//odd/leaf ! nothing redirects
 PUT odd/bytes \udcff ! a value is UTF-8
 PUT odd/flagged?flags=7 1 ! flags are 0
-PUT odd/password correct-horse-battery ! a likely secret needs a mark
+PUT odd/password correct-horse-battery
+GET odd/password?raw
+PUT odd/token none
+PUT odd/token correct-horse-battery ! a likely secret replaces no value in clear
 GET odd/leaf?dc=dc2 ! {MISTAKE}
 GET odd/leaf?index=999999&wait=50ms
 PUT odd/lock?acquire=x 1 ! {ONLY_KEYS}
