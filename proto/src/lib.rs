@@ -33,6 +33,7 @@ pub mod request_headers;
 pub mod result;
 pub mod rollout;
 pub mod rows;
+pub mod shell;
 pub mod sign_on;
 pub mod text;
 pub mod time;

@@ -14,6 +14,7 @@ from values.vault import new_password, shell_of
 
 LOG = {"name": "LOG", "value": "info"}
 PAGE = {"name": "PAGE_TOKEN", "value": "first"}
+QUOTED_FLAG = "--secret='[^']*'"
 JSON_LIST = r"'\[.*\]'"
 
 
@@ -52,6 +53,28 @@ def test_the_hint_for_a_typed_map_keeps_it_a_map(team, shell):
     assert is_encrypted(team, "db/password") and is_encrypted(team, "db/token")
     shell(f"config set {team.path}/key '{{a: 1}}' --secret --string")
     assert team.stored()["key"] == "{a: 1}"
+
+
+def test_the_hints_for_keys_with_a_comma_or_a_space(team, shell, tmp_path):
+    line = f'config set {team.path}/db \'{{"a,b_password": first, "c password": second, n: 1}}\''
+    shell(f"{line} {hinted(shell(line, status=2), QUOTED_FLAG)}")
+    assert is_encrypted(team, "db/a,b_password") and is_encrypted(team, "db/c password")
+    load = importer(shell, team, tmp_path)
+    load({"d, e_token": "first"}, "--plain")
+    said = load({"d, e_token": "second"}, "--secret", status=2)
+    load({"d, e_token": "second"}, hinted(said, QUOTED_FLAG))
+    assert is_encrypted(team, "d, e_token")
+
+
+def test_the_hint_for_a_client_of_consul(cluster, team, shell):
+    writer = Service(cluster, may=["config_get", "config_set"], reveal=True, paths=[team.path])
+    agent = Agent(cluster.master().host, PORT, cluster.ca_file, writer.token, team.name)
+    for key, flag in {"a%20password": "--secret", "page_token": "--plain"}.items():
+        assert agent.call("PUT", f"@/{key}", b"none").text == "true"
+        refused = agent.call("PUT", f"@/{key}", b"first")
+        shell(f"{re.search('config set [^`]*', refused.text)[0]} {flag}")
+        assert agent.call("PUT", f"@/{key}", b"second").text == "true"
+    assert is_encrypted(team, "a password") and team.stored()["page_token"] == "second"
 
 
 @pytest.mark.parametrize("job", ["config_set", "config_merge"])

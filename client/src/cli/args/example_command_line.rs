@@ -6,6 +6,7 @@ use super::{job_flags, job_words};
 use crate::job_description::{JobDescription, Parameter};
 use serde_json::Value;
 use std::collections::BTreeMap;
+use tiebeam_proto::shell::{is_shell_safe, shell_quote};
 
 /// Words that YAML reads as a boolean or null.
 const YAML_KEYWORDS: [&str; 7] = ["true", "false", "yes", "no", "on", "off", "null"];
@@ -91,15 +92,4 @@ fn quote_yaml_string(text: &str) -> String {
         && !text.contains(": ")
         && !YAML_KEYWORDS.contains(&text.to_lowercase().as_str());
     if is_plain { text.to_owned() } else { Value::from(text).to_string() }
-}
-
-fn is_shell_safe(letter: char) -> bool {
-    letter.is_ascii_alphanumeric() || "_-./:@%=".contains(letter)
-}
-
-pub(crate) fn shell_quote(word: &str) -> String {
-    if word.chars().all(is_shell_safe) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
 }

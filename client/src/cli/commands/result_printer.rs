@@ -3,7 +3,7 @@
 //! Standard output gets `result_output` (or a dry run's plan) and nothing else, so that it can be
 //! read by programs; warnings, lagging nodes and a job's error go to standard error.
 
-use crate::cli::args::example_command_line::{format_exec_command, shell_quote};
+use crate::cli::args::example_command_line::format_exec_command;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff;
 use crate::cli::output::device_results;
@@ -19,6 +19,7 @@ use serde_json::Value;
 use std::fmt::Write as _;
 use tiebeam_proto::ResultObject;
 use tiebeam_proto::outcome::UNFINISHED;
+use tiebeam_proto::shell::shell_quote;
 
 /// Renders the job's output, or the plan of a dry run, for standard output.
 pub fn render_job_output(result: &ResultObject, screen: &OutputSettings) -> String {

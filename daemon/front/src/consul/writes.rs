@@ -74,6 +74,7 @@ fn condition(query: &Query) -> Result<Option<u64>> {
 /// A client of Consul cannot say whether a value is a secret.
 fn with_own_hint(error: RpcError) -> RpcError {
     let Some(path) = error.paths.first() else { return error };
+    let path = tiebeam_proto::shell::shell_quote(path);
     let hint = format!("set it by `tiebeam config set {path} VALUE`, with --secret or --plain");
     error.hint(hint)
 }

@@ -22,6 +22,7 @@ use tiebeam_proto::RpcError;
 use tiebeam_proto::error::shown;
 use tiebeam_proto::limits::VALUE_PATH_BYTES_MAX;
 use tiebeam_proto::record::is_hidden_secret;
+use tiebeam_proto::shell::shell_quote;
 
 /// The most paths that one refusal lists. A caller who answers them learns the next ones.
 const LISTED_MAX: usize = 1000;
@@ -127,7 +128,7 @@ pub(crate) fn check_values(
     })?;
     // Without `paths`, no client answers by itself: a mark could cut off the value's readers.
     refuse(access.param, if args.recheck { &answered } else { &[] }).map_err(|error| {
-        let paths = error.paths[..answered.len().min(NAMED_MAX)].join(",");
+        let paths = shell_quote(&error.paths[..answered.len().min(NAMED_MAX)].join(","));
         RpcError { paths: Box::default(), ..error }.hint(format!(
             "an earlier change has called this plain. Add --secret={paths} to encrypt it, or \
              --plain={paths} if it is still no secret"

@@ -2,13 +2,14 @@
 //! values in a refusal, which leaves no record.
 
 use crate::Error;
-use crate::cli::args::example_command_line::shell_quote;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::prompt;
 use crate::cli::session::CliSession;
 use serde_json::{Value, json};
 use std::io::IsTerminal;
 use tiebeam_proto::FailureCause;
+use tiebeam_proto::path::covers;
+use tiebeam_proto::shell::shell_quote;
 
 /// Stands for a flag without paths. No argument can have this character.
 const BARE: &str = "\0";
@@ -18,11 +19,11 @@ const HINTED_MAX: usize = 20;
 pub(super) struct SecretFlags {
     /// Encrypt what looks like a secret, or these paths, now and from now on
     #[arg(long, value_name = "PATHS", num_args = 0..=1, require_equals = true)]
-    #[arg(value_delimiter = ',', default_missing_value = BARE)]
+    #[arg(default_missing_value = BARE)]
     pub secret: Vec<String>,
     /// Store in clear what only looks like a secret, or these paths, now and from now on
     #[arg(long, value_name = "PATHS", num_args = 0..=1, require_equals = true)]
-    #[arg(value_delimiter = ',', default_missing_value = BARE)]
+    #[arg(default_missing_value = BARE)]
     pub plain: Vec<String>,
     /// Whether the command shows or confirms the removal of a secret by itself.
     #[arg(skip)]
@@ -34,6 +35,22 @@ pub(super) struct SecretFlags {
 
 pub(super) fn is_bare(flag: &[String]) -> bool {
     flag.iter().any(|it| it == BARE)
+}
+
+/// The paths that a flag names. A key may have a comma too, so only one before `app/` separates.
+pub(super) fn paths(flag: &[String]) -> Vec<String> {
+    let mut paths = Vec::<String>::new();
+    for given in flag.iter().filter(|it| *it != BARE) {
+        for (place, part) in given.split(',').enumerate() {
+            match paths.last_mut() {
+                Some(last) if place > 0 && !covers("app", part.trim_start_matches('/')) => {
+                    last.extend([",", part]);
+                }
+                _ => paths.push(part.to_owned()),
+            }
+        }
+    }
+    paths
 }
 
 /// Lets a flag without paths stand for this one.
@@ -78,8 +95,7 @@ impl SecretFlags {
             let hint = "name the paths of one, as in --secret --plain=app/shop/page_token";
             return Err(CliError::usage_with_hint("--secret contradicts --plain", hint));
         }
-        let [secrets, plain] = [&self.secret, &self.plain]
-            .map(|flag| flag.iter().filter(|it| *it != BARE).cloned().collect());
+        let [secrets, plain] = [paths(&self.secret), paths(&self.plain)];
         let mut answers = Answers { secrets, plain, recheck: all_secret, remove_secrets: false };
         loop {
             let error = match change(session, &answers) {

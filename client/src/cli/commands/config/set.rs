@@ -92,7 +92,7 @@ impl ConfigSetCommand {
             }
             _ => "",
         };
-        if !is_given && self.flags.secret.contains(&self.path) {
+        if !is_given && secret_flags::paths(&self.flags.secret).contains(&self.path) {
             return Ok(false);
         }
         match self.secret_type(session) {
@@ -116,7 +116,7 @@ impl ConfigSetCommand {
         let is_text =
             self.string || !is_quoted && self.is_text_of_secret(session, parsed.as_ref().ok())?;
         let mut given = if is_text { CliJobParamValue::from_json(word.into()) } else { parsed? };
-        let secrets = self.flags.secret.iter();
+        let secrets = secret_flags::paths(&self.flags.secret).into_iter();
         let below = secrets.filter_map(|path| Some(path.strip_prefix(&self.path)?.to_owned()));
         given.keep_scalars_as_strings(&Vec::from_iter(below));
         let mut parameters = job_params::CliJobParamsByName::from([(String::new(), given)]);
