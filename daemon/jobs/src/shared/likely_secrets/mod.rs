@@ -23,7 +23,7 @@ const QUOTES: [char; 2] = ['"', '\''];
 /// The likely secrets in the value at this key. Of a text with several lines, each is its line.
 pub(crate) fn find(key: &str, value: &Value) -> Vec<String> {
     let mut found = Vec::new();
-    collect(name_of(key), value, &mut found);
+    collect(Name::of(key), value, &mut found);
     found
 }
 
@@ -35,10 +35,6 @@ fn has_sign(text: &str) -> bool {
         AhoCorasick::builder().ascii_case_insensitive(true).build(signs).ok()
     });
     SIGNS.as_ref().is_none_or(|signs| signs.is_match(text))
-}
-
-fn name_of(key: &str) -> Name {
-    if has_sign(key) { Name::of(key) } else { Name::Ordinary }
 }
 
 fn collect(name: Name, value: &Value, found: &mut Vec<String>) {
@@ -63,7 +59,7 @@ fn collect(name: Name, value: &Value, found: &mut Vec<String>) {
             let variable = value["name"].as_str().zip(members.get("value"));
             for (key, member) in members.iter().map(|(key, it)| (key.as_str(), it)).chain(variable)
             {
-                collect(name_of(key), member, found);
+                collect(Name::of(key), member, found);
             }
         }
         _ => {}
@@ -112,5 +108,5 @@ fn is_secret_setting(name: &str, value: &str) -> bool {
     let is_name = name.chars().all(|it| it.is_alphanumeric() || "._-[]".contains(it));
     // These begin a reference, a placeholder, a file's path, or a block of YAML.
     let is_elsewhere = value.starts_with(['$', '{', '[', '<', '/', '|', '>', '#']);
-    is_name && !is_elsewhere && rules::is_secret(name_of(name), value)
+    is_name && !is_elsewhere && rules::is_secret(Name::of(name), value)
 }

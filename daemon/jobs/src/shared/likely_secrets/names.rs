@@ -83,6 +83,10 @@ fn stem(key: &str) -> String {
 
 impl Name {
     pub(super) fn of(key: &str) -> Name {
+        if super::has_sign(key) { Name::by_words(key) } else { Name::Ordinary }
+    }
+
+    pub(super) fn by_words(key: &str) -> Name {
         let plural = stem(key);
         let stem = plural.strip_suffix('s').filter(|it| !it.ends_with('s')).unwrap_or(&plural);
         let (joined, last) = (stem.replace('_', ""), stem.rsplit('_').next().unwrap_or_default());

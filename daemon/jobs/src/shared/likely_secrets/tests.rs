@@ -1,6 +1,6 @@
 use super::names::Name;
 use super::rules::{RULES, is_secret};
-use super::{deciding_key, find, has_sign, name_of};
+use super::{deciding_key, find, has_sign};
 use serde_json::{Value, json};
 
 fn looks_secret(key: &str, value: &Value) -> bool {
@@ -22,7 +22,7 @@ fn each_rule_decides_its_example_and_not_its_neighbour() {
 fn the_search_for_signs_passes_over_ordinary_text_and_over_no_rule() {
     assert!(!has_sign("host: db1\nlevel=info\n<port>5432</port>"));
     for (key, value) in RULES.iter().flat_map(|rule| rule.examples) {
-        assert_eq!(name_of(key), Name::of(key), "{key}");
+        assert_eq!(Name::of(key), Name::by_words(key), "{key}");
         assert!(has_sign(value) || !is_secret(Name::Ordinary, value), "{value}");
     }
 }
