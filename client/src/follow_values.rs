@@ -2,7 +2,6 @@
 
 use crate::config_values::type_error;
 use crate::event_stream::POLL;
-use crate::layers::Merged;
 use crate::values::{Reading, random_part_of};
 use crate::values_cache::{Cache, is_outage, is_refusal};
 use crate::{Client, Error, RpcError, Values};
@@ -93,7 +92,7 @@ impl<T: DeserializeOwned> ValueStream<T> {
             cache.discard();
             return Err(Error::Rpc(RpcError::absent("paths", path)));
         }
-        let merged = Merged::of(reading, &self.paths).map(|it| it.to_value());
+        let merged = reading.merged(&self.paths).map(|it| it.to_value());
         if merged == self.given {
             // A missing path may have discarded the cache meanwhile.
             if self.warned.is_some() {

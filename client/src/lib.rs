@@ -111,7 +111,6 @@ mod job_description;
 mod job_search;
 mod json_rpc;
 mod known_nodes;
-mod layers;
 mod master_probe;
 mod node_address;
 mod private_file;

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tiebeam_proto::canonical;
+use tiebeam_proto::layers::Merged;
 use tiebeam_proto::record::has_hidden_secret;
 use tiebeam_proto::rollout::Origin;
 
@@ -89,6 +90,11 @@ impl Reading {
     /// The value at a path, with its hashes and as it is shown.
     pub fn both(&self, path: &str) -> Option<[&Value; 2]> {
         Some([self.masked.get(path)?.as_ref()?, self.plain.get(path)?.as_ref()?])
+    }
+
+    /// `None` if all paths are absent.
+    pub fn merged(&self, paths: &[String]) -> Option<Merged<'_>> {
+        Merged::of(paths.iter().map(|path| self.both(path)))
     }
 
     pub fn missing_path(&self) -> Option<&str> {

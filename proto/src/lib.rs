@@ -15,6 +15,7 @@ mod failure_cause;
 pub mod jobfile;
 pub mod json;
 pub mod keys;
+pub mod layers;
 pub mod limits;
 pub mod natural;
 pub mod nearest;

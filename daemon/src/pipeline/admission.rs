@@ -157,7 +157,7 @@ fn authorize(
         }
         needs.team = match origin {
             Origin::Child(parent, _) => parent.team.clone(),
-            _ => tiebeam_jobs::team_of(state, who, job, &needs),
+            _ => tiebeam_jobs::team_of(state, who, (job, params), &needs),
         };
         needs
     };

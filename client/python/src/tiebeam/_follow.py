@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
+import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -18,6 +19,7 @@ _CLUSTER_WAIT_S = 3.0
 _RETRY_PAUSE_S = 2.0
 _REFUSALS = (errors.Forbidden, errors.LoginRequired, errors.LoginFailed)
 _OUTAGES = (errors.Unreachable, errors.TooBusy, errors.OutcomeUnknown, errors.ProtocolError)
+_INDEX = re.compile(r"\[[0-9]")
 _log = logging.getLogger("tiebeam")
 
 
@@ -41,10 +43,27 @@ class _Map(dict[str, Any]):
     """A map that merges, unlike a secret that is one."""
 
 
+def _list_name(key: str) -> str | None:
+    """The list to which a key such as `hosts[0].name` belongs."""
+    index = _INDEX.search(key)
+    return key[: index.start()] if index else None
+
+
+def _without_replaced_lists(below: _Map, given: Mapping[str, Any]) -> _Map:
+    """Drops the lists that `given` has in any form. A null item only removes itself."""
+    lists = {_list_name(key) for key, value in given.items() if value is not None}
+
+    def is_replaced(key: str) -> bool:
+        name = _list_name(key)
+        return key in lists if name is None else name in lists or name in given
+
+    return _Map({key: value for key, value in below.items() if not is_replaced(key)})
+
+
 def _overlay(below: Any, masked: Any, plain: Any, keeps_null: bool) -> Any:
     if not isinstance(masked, dict) or _is_hash(masked):
         return plain
-    merged = below if isinstance(below, _Map) else _Map()
+    merged = _without_replaced_lists(below, masked) if isinstance(below, _Map) else _Map()
     for key, value in masked.items():
         if value is None and not keeps_null:
             merged.pop(key, None)

@@ -1,17 +1,23 @@
 //! `config_get`: returns the configuration or a part of it, at the current or a retained revision.
 
-use crate::framework::params::params;
-use crate::shared::config_path_permits::covering_permits;
+use crate::framework::params::{Strings, params};
+use crate::shared::config_path_permits::{
+    covering_permits, permits_covering_each, permitted_paths,
+};
 use crate::shared::old_secrets::Redactor;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config::tree::TreeNode;
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::{ConfigPath, ConfigTree};
+use tiebeam_proto::error::shown;
+use tiebeam_proto::layers::Merged;
+use tiebeam_proto::limits::{CALL_BYTES_MAX, VALUES_PATHS_MAX};
+use tiebeam_proto::path::common_ancestor;
 use tiebeam_proto::phrases::NOTHING_AT;
 use tiebeam_proto::{FailureCause, RpcError};
 
-params! { struct Args {
+params! { struct Args<'a> {
     /// the path to show, such as app/web (default: everything)
     path: ConfigPath = optional(Path);
     /// a revision that is still kept (default: the newest)
@@ -20,6 +26,10 @@ params! { struct Args {
     reveal: bool = optional(Bool);
     /// return the maps this many levels below `path` empty (default: return everything)
     depth: Option<u64> = optional(Int).with_minimum(1);
+    /// several paths to merge, in place of `path`: a later one wins, and null removes a key
+    paths: Option<Strings<'a>> = optional(Lines);
+    /// with `paths`: return `[{key, value, from}]`, which has each value's path (default: false)
+    origin: bool = optional(Bool);
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -30,11 +40,15 @@ pub(crate) static JOB: Job = Job {
         description: "Returns the value at `path`, or the whole configuration, as it is now or as \
             it was at `revision`. A secret appears as `{\"secret\": \"sha256:…\"}`. This is \
             a salted hash that changes when the secret changes and reveals nothing \
-            else. Password hashes are not in the configuration.",
+            else. Password hashes are not in the configuration. Each of `paths` may have its own \
+            permit, so no team shares such a job.",
         params: Args::PARAMS,
         examples: &["{}", r#"{"path": "app/web", "revision": 17}"#],
         precheck: check_params,
-        scope: Some(|state, caller, params| covering_permits("config_get", state, caller, params)),
+        scope: Some(|state, caller, params| match Args::read(params).paths {
+            None => covering_permits("config_get", state, caller, params),
+            Some(paths) => permits_covering_each("config_get", state, caller, &parse_all(paths)),
+        }),
         ..Declaration::READ
     },
     run: |run| Box::pin(config_get(run)),
@@ -48,11 +62,69 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
             "old revisions have no secrets; leave out `revision`",
         ));
     }
-    Ok(())
+    let Some(paths) = args.paths else {
+        return match args.origin {
+            true => Err(RpcError::invalid("origin", "it goes only with `paths`")),
+            false => Ok(()),
+        };
+    };
+    let others = [("path", !args.path.is_root()), ("depth", args.depth.is_some())];
+    if let Some((name, _)) = others.into_iter().find(|(_, is_given)| *is_given) {
+        return Err(RpcError::invalid(name, format!("give either `{name}` or `paths`")));
+    }
+    if args.reveal {
+        return Err(RpcError::invalid("reveal", "a merged read reveals no secret")
+            .hint("call the method `values`, or read one `path`"));
+    }
+    if !(1..=VALUES_PATHS_MAX).contains(&paths.iter().count()) {
+        return Err(RpcError::invalid("paths", format!("give 1 to {VALUES_PATHS_MAX} paths")));
+    }
+    paths.iter().try_for_each(|text| {
+        let refusal =
+            |why| RpcError::invalid("paths", format!("{:?} is no path: {why}", shown(text)));
+        ConfigPath::parse(text).map(drop).map_err(refusal)
+    })
+}
+
+fn parse_all(paths: Strings<'_>) -> Vec<ConfigPath> {
+    paths.iter().map(|text| ConfigPath::parse(text).unwrap_or_default()).collect()
+}
+
+fn merged(run: &Run, paths: &[ConfigPath], args: &Args<'_>) -> Result<Value, JobError> {
+    // The job may begin while any one of its permits is left.
+    if let Some(own) = permitted_paths(run, "config_get")
+        && let Some(path) = paths.iter().find(|path| !path.is_within(&own))
+    {
+        return Err(JobError::Declined(format!("no permit of yours covers {path} any more")));
+    }
+    let above = ConfigPath::from_unchecked(common_ancestor(paths.iter().map(ConfigPath::as_str)));
+    let (config, redactor) = (path_at_revision(run, &above, args.revision)?, Redactor::new(run));
+    let sizes = paths.iter().filter_map(|path| config.get(path)).map(|node| node.size_bytes());
+    if sizes.sum::<usize>() > CALL_BYTES_MAX {
+        let text = format!("`paths` have more than {} MiB: name each once", CALL_BYTES_MAX >> 20);
+        return Err(JobError::caused(FailureCause::TooLarge, text));
+    }
+    let mut layers = Vec::new();
+    for path in paths {
+        let value = config.redacted_value(path);
+        let mut value = value.ok_or_else(|| missing_path_error(path, args.revision))?;
+        redactor.redact(path, &mut value);
+        layers.push(value);
+    }
+    let merged = Merged::of(layers.iter().map(|it| Some([it; 2])));
+    let names = Vec::from_iter(paths.iter().map(ConfigPath::to_string));
+    Ok(match args.origin {
+        true => json!(merged.map(|it| it.origins(&names))),
+        false => merged.map(|it| it.to_value()).unwrap_or_default(),
+    })
 }
 
 async fn config_get(run: Run) -> Result<Value, JobError> {
-    let Args { path, revision, depth, .. } = Args::read(run.params());
+    let args = Args::read(run.params());
+    if let Some(paths) = args.paths {
+        return merged(&run, &parse_all(paths), &args);
+    }
+    let Args { path, revision, depth, .. } = args;
     let config = path_at_revision(&run, &path, revision)?;
     let value = config.get(&path).map(|node| value_to_depth(node, depth));
     let mut value = value.ok_or_else(|| missing_path_error(&path, revision))?;

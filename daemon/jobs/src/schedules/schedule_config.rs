@@ -113,7 +113,7 @@ impl ScheduleConfig {
         let owner = Caller { user: &self.user, ..run.caller_and_time() };
         let params = self.params_without_secrets();
         let needs = crate::rights_with_permit_scope(&state, owner, &job.declaration, &params);
-        crate::team_of(&state, owner, &job.declaration, &needs)
+        crate::team_of(&state, owner, (&job.declaration, &params), &needs)
     }
 
     pub(super) fn is_visible_to_caller(&self, run: &Run) -> bool {

@@ -89,6 +89,22 @@ pub(crate) fn permits_covering_all(
     })
 }
 
+/// The caller's permits that allow `job` on some of these paths, if together they cover all.
+pub(crate) fn permits_covering_each(
+    job: &str,
+    state: &State,
+    caller: Caller<'_>,
+    paths: &[ConfigPath],
+) -> PermitsCoveringJob {
+    let of_path = |path| permits_covering_all(job, state, caller, std::slice::from_ref(path));
+    let each = Vec::from_iter(paths.iter().map(|path| of_path(path).permits));
+    if each.iter().any(Vec::is_empty) {
+        return PermitsCoveringJob::default();
+    }
+    let permits = Vec::from_iter(BTreeSet::from_iter(each.concat()));
+    PermitsCoveringJob { permits, ..PermitsCoveringJob::default() }
+}
+
 /// The caller's permits of which each one allows all that a call does to values.
 pub(crate) fn value_permits(
     state: &State,

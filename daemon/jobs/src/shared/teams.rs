@@ -1,7 +1,7 @@
 //! Decides which team shares a job: the group through which its user has the right to it.
 
 use tiebeam_core::access::user_name_reuse::team_id;
-use tiebeam_core::job::declaration::{Caller, Declaration};
+use tiebeam_core::job::declaration::{Caller, Declaration, Params};
 use tiebeam_core::raft_proposal::RequiredJobRights;
 use tiebeam_core::replicated_state::MatchedAccessRule;
 use tiebeam_core::{State, feature_level};
@@ -23,11 +23,14 @@ const WITHIN_ONE_PERMIT: [&str; 8] = [
 pub fn team_of(
     state: &State,
     caller: Caller<'_>,
-    job: &Declaration,
+    (job, params): (&Declaration, &Params),
     needs: &RequiredJobRights,
 ) -> Option<Team> {
     let is_plugin_job = job.plugin.is_some();
+    // Each path of a merged read may have its own permit.
+    let is_merged_read = job.name == "config_get" && params.contains_key("paths");
     if state.feature_level < feature_level::TEAMS
+        || is_merged_read
         || needs.scope.is_none() && !is_plugin_job
         || state.may_issue_permits(caller.user)
         || !is_plugin_job

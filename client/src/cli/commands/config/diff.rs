@@ -50,7 +50,8 @@ fn compare_paths(
     reveals: bool,
 ) -> Result<(), CliError> {
     let reading = layers::read(session, &paths, reveals)?;
-    let mut all = layers::differences(paths.each_ref().map(|path| reading.both(path)));
+    let mut all =
+        tiebeam_proto::layers::differences(paths.each_ref().map(|path| reading.both(path)));
     // Hashes are salted, so those of equal secrets differ too.
     let secrets =
         all.extract_if(.., |(_, both)| both.iter().all(|it| it.is_some_and(is_hidden_secret)));

@@ -5,13 +5,13 @@ use crate::cli::commands::render::{block_on, cache};
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::session::CliSession;
-use crate::layers::{Merged, members};
 use crate::values::Reading;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
+use tiebeam_proto::layers::{Merged, members};
 use tiebeam_proto::path::{escape, unescape};
 use tiebeam_proto::record::is_hidden_secret;
 
@@ -143,9 +143,7 @@ impl Command {
             }
         };
         let all = Vec::from_iter(self.paths.iter().map(wrap));
-        let merged = all.iter().enumerate().fold(None, |below, (layer, (_, both))| {
-            Some(Merged::overlay(below, both.each_ref(), layer))
-        });
+        let merged = Merged::of(all.iter().map(|(_, both)| Some(both.each_ref())));
         let mut own = Vec::from_iter(all.iter().map(|(path, _)| (path.clone(), Value::Null)));
         for (keys, value, layer) in merged.iter().flat_map(Merged::leaves) {
             *keys.iter().fold(&mut own[layer].1, |parent, key| &mut parent[key]) = value;

@@ -7,9 +7,9 @@ use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::output_settings::TextColour;
 use crate::cli::session::CliSession;
-use crate::layers::Merged;
 use crate::values::{ByPath, Reading};
 use serde_json::{Value, json};
+use tiebeam_proto::layers::ValueOrigin;
 use tiebeam_proto::record::is_hidden_secret;
 use tiebeam_proto::timeline::rows;
 
@@ -78,21 +78,16 @@ fn print_origins(
     reading: &Reading,
     paths: &[String],
 ) -> Result<(), CliError> {
-    let leaves = Merged::of(reading, paths).map(|it| it.leaves()).unwrap_or_default();
-    let rows = leaves
-        .into_iter()
-        .map(|(keys, value, layer)| (layers::join("", &keys), value, &paths[layer]));
+    let rows = reading.merged(paths).map(|it| it.origins(paths)).unwrap_or_default();
     let screen = &session.screen;
     if screen.json || screen.format.is_some() {
-        let rows = rows.map(|(key, value, from)| json!({"key": key, "value": value, "from": from}));
-        return session.print_value(&rows.collect());
+        return session.print_value(&json!(rows));
     }
-    let cells = |(key, value, from): (String, Value, &String)| {
-        Vec::from([key, rows::shown(&value), from.clone()].map(|text| (text, TextColour::Plain)))
+    let cells = |ValueOrigin { key, value, from }| {
+        Vec::from([key, rows::shown(&value), from.to_owned()].map(|text| (text, TextColour::Plain)))
     };
-    session.print_result(
-        &screen.render_table(&["KEY", "VALUE", "FROM"], &Vec::from_iter(rows.map(cells))),
-    )
+    let cells = Vec::from_iter(rows.into_iter().map(cells));
+    session.print_result(&screen.render_table(&["KEY", "VALUE", "FROM"], &cells))
 }
 
 /// A script would take the hash for the secret.
