@@ -133,6 +133,13 @@ pub const CAUSES: u32 = 25;
 /// From this feature level on, the check of a schema passes over secrets, so a mark needs only its
 /// own path. A plan can depend on the schemas of one path, and on a size.
 pub const OWN_MARKS: u32 = 25;
+/// From this feature level on, every master can run `config_promote`.
+pub const PROMOTIONS: u32 = 25;
+/// From this feature level on, a change that waits for its confirmation and adds a section holds
+/// only the entries that it has added.
+pub const WAITING_ENTRIES: u32 = 25;
+/// From this feature level on, a freeze also covers what is read with its paths.
+pub const FROZEN_LAYERS: u32 = 25;
 
 /// The level of the previous release. Below it a master runs only what an upgrade or a running
 /// service needs, so no other job compares the cluster's level with one up to here.

@@ -41,6 +41,7 @@ pub static JOBS: &[&Job] = &[
     &crate::configuration::config_log::JOB,
     &crate::configuration::config_merge::JOB,
     &crate::configuration::config_move::JOB,
+    &crate::configuration::config_promote::JOB,
     &crate::configuration::confirm_and_revert::REVERT,
     &crate::configuration::config_rollback::JOB,
     &crate::configuration::config_schema_set::JOB,

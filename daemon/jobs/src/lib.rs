@@ -36,6 +36,7 @@ pub use catalogue::{
     find_job, find_public_or_internal_job, rights_with_permit_scope,
 };
 pub use cluster::node_add::NODE_JOIN;
+pub use configuration::config_promote::resolve as resolve_promotion;
 pub use configuration::locks;
 use configuration::waiting_changes::may_see as may_know_of_change;
 pub use database::backup_schedule_jobs::backup_schedules;

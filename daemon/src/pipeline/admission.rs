@@ -53,6 +53,7 @@ pub(super) fn admit(
     admission_limits::check_parameter_bytes(&engine.applied.state(), job, &kwargs.params)?;
     check_integer_range(&kwargs.params)?;
     failed_devices::resolve(engine, &mut caller, job, &mut kwargs.params)?;
+    call_locks::resolve_paths(engine, job, &caller.user, &mut kwargs.params)?;
     let plan = saved_plan_lookup::resolve_saved_plan(engine, &caller.user, job, &mut kwargs)?;
     authority::refuse_private_key(job, &kwargs.params)?;
     let state = engine.applied.state();

@@ -75,7 +75,8 @@ pub fn is_device_job(name: &str) -> bool {
 
 /// Whether a job of this name only writes values below `app`, and their marks.
 pub fn is_value_job(name: &str) -> bool {
-    ["config_set", "config_merge", "config_delete", "config_change", "config_move"].contains(&name)
+    let verbs = ["set", "merge", "delete", "change", "move", "promote"];
+    name.strip_prefix("config_").is_some_and(|verb| verbs.contains(&verb))
 }
 
 fn is_about_job(facts: &HistoryRecordIndexFields, job: &str) -> bool {

@@ -35,6 +35,7 @@ SAYS = {
     "config_delete": "remove app/web/port",
     "config_merge": "replace app/web/port",
     "config_move": "remove app/web",
+    "config_promote": "replace app/prod/port",
     "config_revert": "remove app/risky",
     "config_rollback": "replace app/web/port",
     "config_set": "it deletes the old secrets of app/password for good",
@@ -101,6 +102,8 @@ SAYS = {
 
 def set_up_values(examples, cluster):
     first, second = (cluster.client.config_set("app/web/port", port).revision for port in (1, 2))
+    cluster.client.config_set("app/prod/port", 1)
+    examples.override("config_promote", **{"from": "app/web"}, to="app/prod", revision=second)
     examples.override("config_move", to="app/moved")
     examples.override("config_rollback", revision=first)
     examples.override("config_undo", revision=second)

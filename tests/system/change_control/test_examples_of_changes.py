@@ -78,6 +78,15 @@ def test_a_move(examples, cluster):
     cluster.client.config_delete("app/shop")
 
 
+@covers("config_promote")
+def test_a_promotion(examples, cluster):
+    cluster.client.config_set("app/web", {"staging": {"port": 80}, "prod": {"port": 80}})
+    change = cluster.client.config_set("app/web/staging/port", 81)
+    examples.override("config_promote", revision=change.revision)
+    examples.change("config_promote")
+    cluster.client.config_delete("app/web")
+
+
 @covers("cluster_freeze_add", "cluster_freeze_override", "cluster_freeze_remove")
 @holds("cluster_freeze_list")
 def test_a_freeze(examples, cluster):

@@ -29,7 +29,8 @@ MAPS = {
 USER_VALUES = {
     **_each("config_delete config_diff config_merge config_revert config_set", "*/old */value"),
     **_each("config_change config_rollback config_schema_set config_undo", "*/old */value"),
-    **_each("config_move general_settings template_set user_modify", "*/old */value"),
+    **_each("config_move config_promote general_settings", "*/old */value"),
+    **_each("template_set user_modify", "*/old */value"),
     **_each("cluster_apply cluster_diff", "changes/*/old changes/*/value"),
     "cluster_export": "advice/*/when/* schedules/*/params/* schemas/* values/*",
     "config_get": "app/*",

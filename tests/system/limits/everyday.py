@@ -159,6 +159,7 @@ ROWS = [
     history(
         "promote",
         "config promote $job --from app/chat/staging --to app/chat/prod --yes",
+        "config_promote {revision: $revision, from: app/chat/staging, to: app/chat/prod}",
         before=change("app/chat/staging/workers"),
         writes=True,
     ),

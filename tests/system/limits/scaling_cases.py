@@ -41,6 +41,8 @@ def values(meter, size):
     merged = meter("config_merge", filled(size, "c")).revision
     read_history(meter, merged)
     meter("what_happened", {"about": "app/m"})
+    meter("config_set of an empty map", {"path": "app/to", "value": {}})
+    meter("config_promote", {"revision": merged, "from": "app/m", "to": "app/to"})
     meter("config_undo", {"revision": merged})
     meter("config_rollback", {"revision": first})
     removed = meter("config_merge of nulls", filled(size, None)).revision

@@ -162,7 +162,8 @@ def test_a_promotion_makes_one_change_again_and_is_undone_as_one(cluster, admin,
     new = {"pool": 2.0, "debug": None, "a/b": [1]}
     change = admin.config_set(chat.staging, {"host": "db2"} | new)
     later = admin.config_set(f"{chat.staging}/pool", 3)
-    line = promotion(chat, change.job_id, "")
+    assert f"{chat.staging}/pool" in refusal(cluster, shell, promotion(chat, change.job_id))
+    line = promotion(chat, change.job_id, "--force")
     assert f"~ {chat.prod}/pool: 5 → 2.0" in shell(line, typed="y\n")
     assert admin.config_get(chat.prod) == {"host": "db7", "tree": {"own": 1}} | new
     assert f"promotes revision {change.revision} of" in shell(f"config log {chat.prod}")

@@ -40,6 +40,7 @@ const TITLES = new Map(
     config_change: "Change",
     config_merge: "Change",
     config_move: "Move",
+    config_promote: "Promote",
     config_rollback: "Roll back",
     config_set: "Set",
     config_undo: "Undo",

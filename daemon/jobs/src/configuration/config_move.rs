@@ -62,12 +62,16 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(async move { config_move(&run) }),
 };
 
+/// Whether a move of this path writes schemas or marks.
+pub(super) fn takes_schemas(state: &State, from: &ConfigPath) -> bool {
+    overlapping_schemas(&state.config, from).iter().any(|it| from.covers(&it.0))
+        || !sealed_paths(&state.config, from).is_empty()
+}
+
 fn locks(state: &State, params: &Params) -> Vec<PathLock> {
     let Args { from, to } = Args::read(params);
-    let has_schema = overlapping_schemas(&state.config, &from).iter().any(|it| from.covers(&it.0));
-    let writes_schemas = has_schema || !sealed_paths(&state.config, &from).is_empty();
-    let paths = [from.as_str(), to.as_str()].into_iter().chain(writes_schemas.then_some("schemas"));
-    paths.map(PathLock::write).collect()
+    let schemas = takes_schemas(state, &from).then_some("schemas");
+    [from.as_str(), to.as_str()].into_iter().chain(schemas).map(PathLock::write).collect()
 }
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
@@ -166,7 +170,13 @@ fn move_secrets(
 }
 
 fn config_move(run: &Run) -> Result<Value, JobError> {
-    let args = Args::read(run.params());
+    let Args { from, to } = Args::read(run.params());
+    move_value(run, from, to)?;
+    Ok(json!(run.config_changes()))
+}
+
+pub(super) fn move_value(run: &Run, from: ConfigPath, to: ConfigPath) -> Result<(), JobError> {
+    let args = Args { from, to };
     let Args { from, to } = &args;
     [from, to].into_iter().for_each(|at| run.depend_on_schemas(at));
     let Some(value) = run.get_config(from) else {
@@ -189,5 +199,5 @@ fn config_move(run: &Run) -> Result<Value, JobError> {
         &[schemas, sealed_paths(&run.config(), to)].concat(),
     )?;
     restored_secrets::warn_of_old_keys(run);
-    Ok(json!(run.config_changes()))
+    Ok(())
 }

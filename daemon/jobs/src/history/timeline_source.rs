@@ -85,8 +85,14 @@ impl<'a> JobHistoryTimelineSource<'a> {
     /// Only the fields that `config_log` shows, so that a new field of records stays hidden.
     fn as_in_log(&self, record: &JobRecord) -> Value {
         let is_readable = |path: &Value| path.as_str().is_some_and(|path| self.may_read_log(path));
-        let shows_move =
-            *record.name == *"config_move" && record.parameters.values().all(is_readable);
+        let given = |name: &str| record.parameters.get(name).unwrap_or_default();
+        let parameters = match &*record.name {
+            "config_move" if record.parameters.values().all(is_readable) => {
+                json!(record.parameters)
+            }
+            "config_promote" if is_readable(given("from")) => json!({"job_id": given("job_id")}),
+            _ => json!({}),
+        };
         json!({
             "job": record.job,
             "name": record.name,
@@ -97,7 +103,7 @@ impl<'a> JobHistoryTimelineSource<'a> {
             "stages": {"finished": record.stages.finished},
             "result": {"result_revision": record.result.result_revision},
             "change": record.change,
-            "parameters": if shows_move { json!(record.parameters) } else { json!({}) },
+            "parameters": parameters,
             "log": record.log,
         })
     }

@@ -36,6 +36,7 @@ impl ArchivingCluster {
     /// Runs a job, and reads its record back.
     pub fn run(&mut self, user: &str, name: &str, params: &Value, dry_run: bool) -> Arc<JobRecord> {
         if let Some(revision) = params["revision"].as_u64() {
+            self.rebuild(revision.max(2) - 1);
             self.rebuild(revision);
         }
         let job = find_job(name).unwrap();

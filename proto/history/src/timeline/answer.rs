@@ -12,8 +12,8 @@ use std::collections::BTreeSet;
 use tiebeam_proto::Kind;
 use tiebeam_proto::timeline::name_of;
 
-/// The jobs that the daemon starts because of another job.
-const FOLLOWERS: [&str; 3] = ["template_apply", "config_revert", "device_return"];
+/// The jobs that begin because of another job.
+const FOLLOWERS: [&str; 4] = ["template_apply", "config_revert", "config_promote", "device_return"];
 const FOLLOWERS_MAX: usize = 5;
 /// A bundle's records may form any graph.
 const LINKS_MAX: usize = 30;

@@ -109,7 +109,7 @@ impl Record {
     /// The paths that the call has named.
     pub fn named_paths(&self) -> Vec<&str> {
         let mut paths = Vec::from_iter(self.param("path"));
-        if self.name == "config_change" || self.name == "config_move" {
+        if ["config_change", "config_move", "config_promote"].contains(&&*self.name) {
             // Its parameters may be hidden as a secret.
             paths.extend(self.scheduling.locks.iter().filter_map(|it| written_path(it)));
         }

@@ -148,6 +148,10 @@ impl Record {
         }
         let changes = wording::changes(&self.change, names, topic);
         match self.kind {
+            _ if self.name == "config_promote" => match self.param("job_id") {
+                Some(job) => format!("{changes}, promoted from job {job},"),
+                None => format!("{changes} with {}", self.name),
+            },
             Some(Kind::Act) if self.change.iter().all(wording::is_internal) => {
                 format!("ran {}", self.call())
             }

@@ -2,7 +2,7 @@
 
 use super::JobAccess;
 
-pub(super) const JOBS: [(&str, JobAccess); 187] = [
+pub(super) const JOBS: [(&str, JobAccess); 188] = [
     ("approval_grant", JobAccess::Everybody),
     ("approval_list", JobAccess::Everybody),
     ("approval_reject", JobAccess::Everybody),
@@ -36,6 +36,7 @@ pub(super) const JOBS: [(&str, JobAccess); 187] = [
     ("config_log", JobAccess::OrGroups(&["auditor"])),
     ("config_merge", JobAccess::Administrators),
     ("config_move", JobAccess::Administrators),
+    ("config_promote", JobAccess::Administrators),
     ("config_revert", JobAccess::Everybody),
     ("config_rollback", JobAccess::Administrators),
     ("config_schema_set", JobAccess::Administrators),

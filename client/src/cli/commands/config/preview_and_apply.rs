@@ -130,7 +130,8 @@ pub(super) fn confirm_and_run_without_revision(
     }
     if let Some(question) = question {
         let diff = dry_run(session, job, params.clone())?;
-        if !confirm_diff(&diff, question)? {
+        let is_empty = diff.as_array().is_some_and(Vec::is_empty);
+        if !is_empty && !confirm_diff(&diff, question)? {
             return Ok(CliExitStatus::JobFailed);
         }
         recheck_dry_run_diff(session, job, params.clone(), &diff)?;

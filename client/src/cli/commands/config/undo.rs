@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 ///
 /// Shows the diff and asks for confirmation. If one of its paths has changed since, nothing is
 /// done. Below `app`, all values and secrets return, or none. Users' passwords, keys, tokens and
-/// enabled logins are never restored; warnings say what was left out.
+/// enabled logins are never restored; warnings say what was left out. The permits of a definition
+/// go back too.
 #[derive(clap::Args, Clone, Debug)]
 #[command(verbatim_doc_comment)]
 pub struct ConfigUndoCommand {
@@ -38,7 +39,10 @@ pub struct ConfigUndoCommand {
 impl ConfigUndoCommand {
     pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let revision = match self.change.as_deref() {
-            None | Some("last") => fetch_last_revision(session, self.yes)?,
+            None | Some("last") => {
+                let own = permitted_paths(session, "config_log")?;
+                last_revision(session, own, self.yes)?
+            }
             Some(change) => resolve_revision(session, change)?,
         };
         let question = (!self.yes).then_some("Undo it?");
@@ -88,9 +92,15 @@ pub(super) fn permitted_paths(session: &mut CliSession, job: &str) -> Result<Vec
     Ok(own)
 }
 
-fn fetch_last_revision(session: &mut CliSession, is_unseen: bool) -> Result<u64, CliError> {
+/// The last change within these paths, or without any, of everything. If nobody will see its diff,
+/// it must be the caller's own.
+pub(super) fn last_revision(
+    session: &mut CliSession,
+    paths: Vec<Value>,
+    is_unseen: bool,
+) -> Result<u64, CliError> {
     let mut changes = Vec::new();
-    for path in permitted_paths(session, "config_log")? {
+    for path in paths {
         changes.push(last_change(session, Some(&path))?);
     }
     let last = match changes.into_iter().max_by_key(revision_of) {
@@ -102,8 +112,9 @@ fn fetch_last_revision(session: &mut CliSession, is_unseen: bool) -> Result<u64,
     let user = last["user"].as_str().unwrap_or_default();
     let found = format!("the last change is revision {revision}, by {user}");
     if is_unseen && session.client()?.state()?["user"] != user {
-        let hint =
-            format!("to undo another user's change, name it: tiebeam config undo {revision}");
+        let hint = format!(
+            "name another user's change by its revision: give {revision} in place of `last`"
+        );
         return Err(CliError::Failed { message: found, hint: Some(hint) });
     }
     session.print_note_to_stderr(&found);
