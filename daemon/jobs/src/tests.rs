@@ -12,6 +12,7 @@ mod environment;
 mod freezes;
 mod members;
 mod number_types;
+mod permit_undo;
 mod promotions;
 mod refusals;
 mod rollback;

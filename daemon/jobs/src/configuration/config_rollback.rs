@@ -7,10 +7,11 @@ use super::{config_undo, restored_secrets};
 use crate::configuration::rollback_rules;
 use crate::framework::error::invalid_param;
 use crate::framework::params::params;
+use crate::shared::permit_changes;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::config::path::path;
-use tiebeam_core::config::sections::{RollbackRule, SECTIONS};
+use tiebeam_core::config::sections::{DEFINITIONS, RollbackRule, SECTIONS};
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{ConfigPath, ConfigTree, State, config};
@@ -25,6 +26,8 @@ params! { struct Args {
     path: ConfigPath = optional(Path);
     /// whether the old secrets below `app` return too; they are kept for 30 days (default: true)
     secrets: bool = optional(Bool), default true;
+    /// decline the job and change nothing if an item would be left out (default: false)
+    strict: bool = optional(Bool);
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -36,7 +39,7 @@ pub(crate) static JOB: Job = Job {
             revisions in between stay in the history. Below `app` it restores every value and \
             secret, or changes nothing. Marks of secrets stay. Passwords, keys, tokens and \
             login rights of users that were removed are never restored, so a restored user cannot \
-            log in until you run `user_modify` and `user_passwd`. Nodes, devices and the \
+            log in until you run `user_modify` and `user_passwd`. Nodes, devices, permits and the \
             cluster's identity are not changed. A section is restored only if the caller may \
             use that section's jobs. The warnings list what was left out. Use `dry_run` to \
             see the diff first. Returns the diff.",
@@ -156,7 +159,7 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
 }
 
 async fn config_rollback(run: Run) -> Result<Value, JobError> {
-    let Args { path: wanted, revision, secrets } = Args::read(run.params());
+    let Args { path: wanted, revision, secrets, strict } = Args::read(run.params());
     // The rules of other sections look beyond the path.
     let needed = if wanted.section() == "app" { wanted.clone() } else { ConfigPath::root() };
     let old = super::config_get::path_at_revision(&run, &needed, revision)?;
@@ -192,12 +195,18 @@ async fn config_rollback(run: Run) -> Result<Value, JobError> {
     if wanted.is_root() {
         let fixed =
             SECTIONS.iter().filter(|section| !matches!(section.rollback, RollbackRule::With(_)));
+        // A definition's next apply brings its list of entries up to date.
+        let fixed = fixed.filter(|section| section.name != DEFINITIONS);
         for section in fixed.map(|section| path(&[section.name])) {
             let [now, then] = [&run.state().config, &old].map(|it| it.redacted_value(&section));
             if !are_equivalent(now.as_ref(), then.as_ref()) {
                 skipped.push(format!("{section}: is not rolled back"));
             }
         }
+        skipped.extend(permit_changes::describe_changed_since(&run, revision).await?);
+    }
+    if strict && !skipped.is_empty() {
+        return Err(JobError::Declined(format!("nothing was changed: {}", skipped.join("; "))));
     }
     rollback_writes::finish_rollback(&run, skipped)
 }

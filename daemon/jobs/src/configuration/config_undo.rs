@@ -7,11 +7,11 @@ use crate::configuration::rollback_rules;
 use crate::framework::error::list_some;
 use crate::framework::params::params;
 use crate::shared::config_path_permits::{covering_permits, permitted_paths};
-use crate::shared::secret_marks;
 use crate::shared::template_changes::{
     changed_templates, check_files_are_free, retract_files, with_config,
 };
 use crate::shared::undone_marks::{take_back_plain, undoable_changes};
+use crate::shared::{permit_changes, secret_marks};
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
@@ -19,7 +19,7 @@ use tiebeam_core::config::path::{path, without_descendants};
 use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::kept_secrets::SealedByPath;
-use tiebeam_core::{ConfigPath, config, feature_level, templates};
+use tiebeam_core::{ConfigPath, ConfigTree, config, feature_level, templates};
 use tiebeam_proto::record::{Change, JobRecord, is_hidden_secret};
 use tiebeam_proto::whole_floats::are_equivalent;
 
@@ -42,10 +42,10 @@ pub(crate) static JOB: Job = Job {
         summary: "Undo one revision and keep later changes",
         description: "Restores each path that the revision changed to its previous value. If one \
             of those paths has changed again since, the job ends in `conflict` and changes \
-            nothing. It restores templates, and what `config_rollback` restores. The \
-            warnings list all other items, and it fails if it can restore nothing. Nodes and the \
-            cluster's identity are not changed. Use `dry_run` to see the diff first. Returns the \
-            diff.",
+            nothing. It restores templates, what `config_rollback` restores, and the permits that \
+            a definition has issued or revoked. Permits take an administrator. The warnings list \
+            all other items, and it fails if it can restore nothing. Nodes and the cluster's \
+            identity are not changed. Use `dry_run` to see the diff first. Returns the diff.",
         params: Args::PARAMS,
         examples: &[r#"{"revision": 17}"#],
         locks: |_, _| {
@@ -65,7 +65,11 @@ pub(super) fn narrow_locks(run: &Run, is_deferred: bool) -> Option<Vec<PathLock>
     if revision > run.state().revision && !is_deferred {
         return Some(Vec::new());
     }
-    let paths = own_leaves(run, &*run.history().record_of_revision(revision).ok()??);
+    let record = run.history().record_of_revision(revision).ok()??;
+    let mut paths = own_leaves(run, &record);
+    if !permit_changes::of_record(&record).is_empty() && !run.needs_permit(&run.state()) {
+        paths.push(path(&[permit_changes::SECTION]));
+    }
     Some(PathLock::covering(paths.iter().map(ConfigPath::as_str)))
 }
 
@@ -127,6 +131,12 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
     if permitted.as_ref().is_some_and(is_outside) {
         return Err(JobError::Declined(outside_permit_message(revision, &record)));
     }
+    let permits = permit_changes::of_record(&record);
+    if !permits.is_empty() && permitted.is_some() {
+        return Err(JobError::Declined(format!(
+            "revision {revision} also changed permits, which only an administrator takes back"
+        )));
+    }
     let sealed = restored_secrets::for_undo(&run, (revision, &record), &paths);
     let mut undo = Undo { run: &run, sealed, has_secrets: args.secrets, left_out: Vec::new() };
     for at in paths {
@@ -150,7 +160,9 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
     if args.strict && !left_out.is_empty() {
         return Err(JobError::Failed(format!("nothing was changed: {}", left_out.join("; "))));
     }
-    if run.config_changes().is_empty() {
+    if permit_changes::take_back(&run, &permits).await? {
+        restore_owned_permits(&run, [&before, &after])?;
+    } else if run.config_changes().is_empty() {
         return Err(nothing_to_undo(&run, revision, &left_out));
     }
     take_back_plain(&run, &record)?;
@@ -162,6 +174,23 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
     }
     retract_files(&run, revision);
     rollback_writes::finish_rollback(&run, left_out)
+}
+
+/// A definition's next prune must know the permits that have returned.
+fn restore_owned_permits(run: &Run, trees: [&ConfigTree; 2]) -> Result<(), JobError> {
+    let [before, after] = trees.map(|tree| {
+        let names = tree.children(&[config::sections::DEFINITIONS]).map(|(name, _)| name);
+        let lists = names.map(|it| path(&[config::sections::DEFINITIONS, it, "permits"]));
+        let owned = lists.flat_map(|list| {
+            let permits = tree.get(&list).into_iter().flat_map(|it| it.children());
+            Vec::from_iter(permits.map(|(name, _)| list.child(name)))
+        });
+        BTreeSet::from_iter(owned)
+    });
+    for at in after.difference(&before).filter(|at| run.has_config_path(at)) {
+        run.remove_config(at)?;
+    }
+    before.difference(&after).try_for_each(|at| run.set_config(at, "".into()))
 }
 
 /// The members of a map below `app`. In other sections, and as a secret, a map is one value.

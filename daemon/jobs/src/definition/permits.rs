@@ -1,10 +1,11 @@
-//! Permits have no names and lie outside the configuration, so they are compared by content.
+//! Issues and revokes the permits of a definition.
 
 use super::apply::Apply;
 use super::document::{Definition, Section, problem};
 use super::{ownership, prune};
 use crate::JobError;
 use crate::devices::permit_list::permit_to_json;
+use crate::shared::permit_changes::{self, entries, entry, lasting};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::State;
@@ -13,46 +14,6 @@ use tiebeam_core::config::path::path;
 use tiebeam_core::job::call_validation::check_params;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_proto::RpcError;
-use tiebeam_proto::record::{Change, ChangeOp};
-
-/// Entries by their text, which sorts them.
-type Entries = BTreeMap<String, Value>;
-
-fn entry(permit: &Permit) -> (String, Value) {
-    let mut fields = json!({"to": permit.to, "may": BTreeSet::from_iter(&permit.may)});
-    for (key, list) in [("devices", &permit.devices), ("paths", &permit.paths)] {
-        if !list.is_empty() {
-            fields[key] = json!(BTreeSet::from_iter(list));
-        }
-    }
-    if !permit.r#where.is_empty() {
-        fields["where"] = json!(permit.r#where);
-    }
-    if permit.reveal {
-        fields["reveal"] = json!(true);
-    }
-    if permit.free {
-        fields["free"] = json!(true);
-    }
-    if let Some(bytes) = permit.bytes_max {
-        fields["bytes_max"] = json!(bytes);
-    }
-    (format!("{} {fields}", permit.to), fields)
-}
-
-/// The permits that end neither by time nor by use, and whose holder is there.
-fn lasting(state: &State) -> impl Iterator<Item = (&u64, &Permit)> {
-    state.permits.issued.iter().filter(|(_, permit)| {
-        permit.expires_us.is_none()
-            && permit.uses.is_none()
-            && state.config.get_by_segments(&permit.holder_config_path()).is_some()
-            && state.keeps_permit(permit)
-    })
-}
-
-fn entries(state: &State) -> Entries {
-    lasting(state).map(|(_, permit)| entry(permit)).collect()
-}
 
 pub(super) fn export(state: &State) -> Vec<Value> {
     entries(state).into_values().collect()
@@ -152,30 +113,6 @@ pub(super) async fn set_all(apply: &Apply<'_>) -> Result<Applied, JobError> {
         note("revoked", &id, &state.permits.issued.remove(&id).unwrap_or_default());
         run.add_state_write(PlannedStateWrite::PermitRevoke { id });
     }
-    for change in changes(entries(&run.state()), entries(&state)) {
-        run.add_state_write(PlannedStateWrite::Shown { change: Box::new(change) });
-    }
+    permit_changes::show(run, &state);
     Ok(Applied { output, names, state })
-}
-
-/// One change for each holder whose permits differ.
-fn changes(before: Entries, after: Entries) -> Vec<Change> {
-    let mut by_holder = BTreeMap::<String, [Vec<Value>; 2]>::new();
-    for (side, entries) in [before, after].into_iter().enumerate() {
-        for fields in entries.into_values() {
-            let holder = fields["to"].as_str().unwrap_or_default().to_owned();
-            by_holder.entry(holder).or_default()[side].push(fields);
-        }
-    }
-    let change = |(holder, [old, new]): (String, [Vec<Value>; 2])| {
-        let op = match (old.is_empty(), new.is_empty()) {
-            _ if old == new => return None,
-            (true, _) => ChangeOp::Add,
-            (_, true) => ChangeOp::Remove,
-            _ => ChangeOp::Replace,
-        };
-        let [old, value] = [old, new].map(|list| (!list.is_empty()).then(|| json!(list)));
-        Some(Change { op, path: path(&[Section::Permits.name(), &holder]).to_string(), old, value })
-    };
-    by_holder.into_iter().filter_map(change).collect()
 }

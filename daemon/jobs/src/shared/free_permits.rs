@@ -3,7 +3,7 @@
 
 use super::saved_plan_records::FIRMWARE_UPDATE;
 use super::template_changes::with_config;
-use super::undone_marks;
+use super::{permit_changes, undone_marks};
 use crate::framework::environment::History;
 use crate::framework::error::list_some;
 use crate::{JobError, Run};
@@ -49,6 +49,9 @@ pub fn covering(
         "config_undo" => Some(history.record_of_revision(params.get("revision")?.as_u64()?).ok()??),
         _ => None,
     };
+    if undone.as_deref().is_some_and(|it| !permit_changes::of_record(it).is_empty()) {
+        return None;
+    }
     let changes = undone.as_deref().map(undone_marks::undoable_changes).unwrap_or_default();
     // Nobody who has agreed to a permit for an undo has agreed to old secrets.
     let [old, new] = [|it: &Change| it.old.clone(), |it: &Change| it.value.clone()].map(|side| {

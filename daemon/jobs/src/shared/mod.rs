@@ -23,6 +23,7 @@ pub(crate) mod node_batches;
 pub mod node_facts;
 pub(crate) mod node_selector;
 pub(crate) mod old_secrets;
+pub(crate) mod permit_changes;
 pub mod plan_state;
 pub(crate) mod plugin_job_definitions;
 pub(crate) mod plugin_job_execution;

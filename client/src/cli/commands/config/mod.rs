@@ -224,6 +224,9 @@ fn params_without_nulls<const N: usize>(members: [(&str, Value); N]) -> Value {
 pub(super) fn print_new_revision(session: &CliSession, result: &ResultObject) {
     match result.result_revision {
         Some(revision) => session.print_note_to_stderr(&format!("revision {revision}")),
+        None if result.result_output.as_ref().is_some_and(|diff| diff[0].is_object()) => {
+            session.print_note_to_stderr("only permits have changed");
+        }
         None => session.print_note_to_stderr("nothing to change"),
     }
 }

@@ -28,6 +28,9 @@ pub struct ConfigRollbackCommand {
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
+    /// Fail and change nothing if a part cannot be restored, such as a definition's permits
+    #[arg(long)]
+    strict: bool,
     /// With `false`, keep the present secrets below `app`, and restore only the other values
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true")]
@@ -43,6 +46,7 @@ impl ConfigRollbackCommand {
         let params = params_without_nulls([
             ("revision", json!(revision)),
             ("path", json!(self.path)),
+            ("strict", json!(self.strict.then_some(true))),
             ("secrets", json!(self.secrets)),
         ]);
         let question = (!self.yes).then_some("Roll back?");
