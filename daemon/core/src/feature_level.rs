@@ -196,6 +196,9 @@ impl State {
             self.first_typed_revision = self.revision + 1;
             self.first_typed_job = self.last_job + 1;
         }
+        if self.feature_level < FROZEN_LAYERS && level >= FROZEN_LAYERS {
+            self.first_layered_revision = self.revision + 1;
+        }
         self.feature_level = level;
     }
 

@@ -14,7 +14,7 @@ use tiebeam_proto::path::overlap;
 use tiebeam_proto::time::Time;
 
 pub const SECTION: &str = "freezes";
-/// The jobs that no freeze declines.
+/// The jobs that pass a freeze, unless they bring back what was taken back before it.
 pub const WAYS_BACK: [&str; 3] = ["config_undo", "config_rollback", "config_revert"];
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

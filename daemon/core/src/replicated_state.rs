@@ -187,6 +187,9 @@ pub struct State {
     pub first_typed_revision: u64,
     #[serde(default, skip_serializing_if = "is_zero")]
     pub first_typed_job: u64,
+    /// The first revision after an upgrade to [`crate::feature_level::FROZEN_LAYERS`].
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub first_layered_revision: u64,
     pub cluster: ClusterIdentity,
     /// Index of the last applied entry.
     pub applied: u64,

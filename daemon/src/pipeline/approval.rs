@@ -14,7 +14,7 @@ use tiebeam_executor::job_call_admission::AdmittedJobCall;
 use tiebeam_history::cause::Exemption;
 use tiebeam_jobs::shared::freezes::{self, Subject};
 use tiebeam_jobs::shared::saved_plan_records::FIRMWARE_UPDATE;
-use tiebeam_jobs::shared::{approvals, free_permits, plan_state};
+use tiebeam_jobs::shared::{approvals, free_permits, plan_state, ways_back};
 use tiebeam_proto::record::{Change, JobRecord};
 use tiebeam_proto::{ErrorCode, RpcError};
 use tiebeamd_front::service_trait::{AuthMethod, RpcCallContext};
@@ -88,14 +88,14 @@ pub(super) fn check(
 /// Refuses to start an approved plan that a freeze would decline, so that the approval stays. The
 /// refusal has no field `plan`, because the command line would then ask for another approval.
 pub(super) fn check_not_frozen(
-    engine: &Engine,
+    engine: &Arc<Engine>,
     state: &State,
     call: &AdmittedJobCall,
 ) -> Result<(), RpcError> {
     let is_approved = |id: &&str| state.open_plan(id).is_some_and(|it| it.approved_by.is_some());
     let Some(id) = call.kwargs.plan.as_deref().filter(is_approved) else { return Ok(()) };
     let is_deferred = call.kwargs.not_before.is_some_and(|time| time > call.submitted);
-    if is_deferred || freezes::is_way_back(call.declaration) {
+    if is_deferred {
         return Ok(());
     }
     let record = engine.job_record(id).ok().flatten().map(|(record, _)| record);
@@ -103,7 +103,10 @@ pub(super) fn check_not_frozen(
     let changes =
         plan.and_then(|it| Vec::<Change>::deserialize(&it["diff"]).ok()).unwrap_or_default();
     let subjects = [Subject::Job(call.declaration.name), Subject::Changes(&changes)];
-    match freezes::refusal(state, &subjects, &call.user, call.submitted) {
+    let history = DaemonJobEnvironment::new(engine.clone(), JobExecutionIdentity::default());
+    let job = (call.declaration.name, &call.params);
+    let passes = |freeze: &_| ways_back::passes(state, &history, job, freeze, &changes);
+    match freezes::refusal(state, &subjects, (&call.user, call.submitted), passes) {
         None => Ok(()),
         Some(why) => Err(RpcError::new(ErrorCode::Forbidden, why).hint(format!(
             "the approval of {id} stays: apply it after the freeze, or with an override"

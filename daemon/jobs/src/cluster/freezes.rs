@@ -1,5 +1,6 @@
 //! The jobs that add, override, remove and list change freezes. `shared::freezes` has their rule.
 
+use super::frozen_layers;
 use crate::framework::error::{invalid_param, list_some};
 use crate::framework::params::{Strings, params, with_kept_fields};
 use crate::shared::approvals;
@@ -30,6 +31,8 @@ params! { struct AddArgs<'a> {
     name: &'a str = mandatory(Name);
     /// the frozen paths, in app or templates
     paths: Strings<'a> = optional(Lines).resettable();
+    /// do not add the paths that templates read with `paths`, such as a service's defaults
+    only: bool = optional(Bool);
     /// the frozen jobs: those of plug-ins, and those that act on databases, devices, files or nodes
     jobs: Strings<'a> = optional(Lines).resettable();
     /// the seconds for which the freeze lasts, at most 90 days
@@ -68,10 +71,12 @@ pub(crate) static ADD: Job = Job {
         name: "cluster_freeze_add",
         summary: "Freeze paths or jobs for a time",
         description: "A job that begins during the freeze is declined if it is in `jobs`, or \
-            changes a value in `paths`. Undo, rollback and revert always pass. This job needs a \
+            changes a value in `paths`. The freeze also covers what a template reads with those \
+            paths in the same `app/NAME`. Undo, rollback and revert pass, unless they bring back \
+            what was taken back before the freeze. This job needs a \
             reason, which everybody can read. A freeze of this name that has not ended keeps each \
             field that you do not give, and null resets one. The job waits for changes of `paths` \
-            that are under way, and returns `{name, from, until}`.",
+            that are under way, and returns `{name, from, until, paths}`.",
         params: AddArgs::PARAMS,
         examples: &[r#"{"name": "sale", "paths": ["app/shop"], "for_s": 259200}"#],
         locks: |_, params| {
@@ -234,6 +239,10 @@ fn new_freeze(state: &State, now: Time, given: &Params) -> Result<Freeze, RpcErr
         );
         return Err(error.hint("give the later freeze another name"));
     }
+    // What was undone during the freeze stays undoable after its extension.
+    let is_extension =
+        |old: &&Freeze| old.jobs == jobs && paths.iter().all(|it| old.paths.contains(it));
+    let from = replaced.as_ref().filter(is_extension).map_or(from, |old| old.from);
     // An extension must not lock out the person on call.
     let mut overrides = replaced.map(|old| old.overrides).unwrap_or_default();
     overrides.retain(|it| now < it.until);
@@ -252,12 +261,16 @@ fn new_freeze(state: &State, now: Time, given: &Params) -> Result<Freeze, RpcErr
 
 async fn add(run: Run) -> Result<Value, JobError> {
     let (state, now) = (run.state(), run.clock().now());
-    let name = AddArgs::read(run.params()).name;
-    let freeze = Freeze {
+    let AddArgs { name, paths, only, .. } = AddArgs::read(run.params());
+    let mut freeze = Freeze {
         by: run.caller().to_owned(),
         reason: run.reason.as_deref().unwrap_or_default().to_owned(),
         ..new_freeze(&state, now, run.params())?
     };
+    refuse_unknown_paths(&run, &freeze)?;
+    if !paths.is_empty() && !only {
+        frozen_layers::add_siblings(&run, &mut freeze.paths, ITEMS_MAX).await;
+    }
     run.depend_on(&path(&[SECTION]));
     for (other, old) in state.config.parse_children::<Freeze>(&[SECTION]) {
         if old.until <= now && other != name {
@@ -268,9 +281,8 @@ async fn add(run: Run) -> Result<Value, JobError> {
     if run.config().children(&[SECTION]).count() > FREEZES_MAX {
         return Err(JobError::Failed(format!("there are {FREEZES_MAX} freezes: remove one first")));
     }
-    refuse_unknown_paths(&run, &freeze)?;
     warn_of_planned_work(&run, &state, &freeze);
-    Ok(json!({"name": name, "from": freeze.from, "until": freeze.until}))
+    Ok(json!({"name": name, "from": freeze.from, "until": freeze.until, "paths": freeze.paths}))
 }
 
 /// A freeze of a mistyped path would stop nothing. Nobody could answer the refusal of a schedule's

@@ -3,6 +3,7 @@
 
 pub mod cluster_info;
 pub mod freezes;
+mod frozen_layers;
 #[cfg(feature = "next-level")]
 pub mod level_probe;
 pub mod master_change;

@@ -241,7 +241,12 @@ impl<'a> DeviceRemediationAdviser<'a> {
     }
 
     fn freeze_of(&self, job: &str) -> Option<String> {
-        freezes::refusal(self.state, &[Subject::Job(job)], self.caller.user, self.caller.now.wall)
+        freezes::refusal(
+            self.state,
+            &[Subject::Job(job)],
+            (self.caller.user, self.caller.now.wall),
+            |_| false,
+        )
     }
 
     fn past_action_to_json(&self, act: &PastDeviceAction) -> Value {

@@ -4,6 +4,7 @@
 //! The rule reads the job's own State and start time, so a new master comes to the same verdict. It
 //! adds nothing to the job's reads or locks.
 
+use super::ways_back;
 use crate::{JobError, Run};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -76,11 +77,18 @@ fn hits(state: &State, subject: Subject<'_>, time: Time) -> Vec<Hit> {
     hits.collect()
 }
 
-/// The message of the first freeze that forbids one of the subjects, and that the user has not
-/// overridden.
-pub fn refusal(state: &State, subjects: &[Subject<'_>], user: &str, time: Time) -> Option<String> {
+/// The message of the first freeze that forbids one of the subjects, that the user has not
+/// overridden, and that the call does not pass.
+pub fn refusal(
+    state: &State,
+    subjects: &[Subject<'_>],
+    (user, time): (&str, Time),
+    passes: impl Fn(&Freeze) -> bool,
+) -> Option<String> {
     let mut hits = subjects.iter().flat_map(|subject| hits(state, *subject, time));
-    hits.find(|hit| hit.freeze.override_for(state, user, time).is_none()).map(|hit| hit.message())
+    let hit =
+        hits.find(|it| it.freeze.override_for(state, user, time).is_none() && !passes(&it.freeze));
+    hit.map(|hit| hit.message())
 }
 
 /// Runs before the job's function.
@@ -112,10 +120,6 @@ fn start_during_freeze(job: &Declaration, run: &Run) -> Option<Time> {
     entries.filter_map(|(_, entry)| period(entry)).any(|it| it.contains(&begun)).then_some(begun)
 }
 
-pub fn is_way_back(job: &Declaration) -> bool {
-    WAYS_BACK.contains(&job.name)
-}
-
 fn decide(
     job: &Declaration,
     run: &Run,
@@ -125,9 +129,11 @@ fn decide(
 ) -> Result<(), JobError> {
     let state = run.state();
     let mut warnings = Vec::new();
+    let changes = if let Subject::Changes(changes) = subject { changes } else { &[] };
+    let call = (job.name, run.params());
     for hit in hits(&state, subject, begun) {
         let Hit { name, freeze, what } = &hit;
-        warnings.push(if is_way_back(job) {
+        warnings.push(if ways_back::passes(&state, run.history(), call, freeze, changes) {
             format!("{what} is frozen ({name}), but an undo passes")
         } else if let Some(id) = hit.freeze.override_for(&state, run.caller(), begun) {
             format!("this passes the freeze {name} by the override {id}")
@@ -135,11 +141,11 @@ fn decide(
             format!("{}; until then, this job is declined", hit.message())
         } else {
             let output = Some(json!({FREEZE_OUTPUT: name, "until": freeze.until}));
-            return Err(JobError::Caused {
-                cause: FailureCause::Frozen,
-                text: hit.message(),
-                output,
-            });
+            let mut text = hit.message();
+            if WAYS_BACK.contains(&job.name) {
+                text += "; this would bring back a change that was taken back before the freeze";
+            }
+            return Err(JobError::Caused { cause: FailureCause::Frozen, text, output });
         });
     }
     warnings.into_iter().for_each(|text| run.warn_once(text));

@@ -39,4 +39,5 @@ pub mod template_changes;
 pub(crate) mod token_rule;
 pub(crate) mod undone_marks;
 pub(crate) mod value_jobs;
+pub mod ways_back;
 pub mod wildcards;

@@ -1,0 +1,95 @@
+//! The paths that a new freeze adds to its own. A service that merges its defaults with a frozen
+//! environment would otherwise still get changes.
+
+use crate::Run;
+use crate::framework::error::list_some;
+use std::collections::BTreeSet;
+use tiebeam_core::config::path::{path, without_descendants};
+use tiebeam_core::{ConfigPath, schedules, templates};
+
+const NAMED_MAX: usize = 10;
+
+/// Whoever stored a schedule before this rule existed has not asked for more paths.
+fn is_run_of_older_schedule(run: &Run) -> bool {
+    let (state, job) = (run.state(), run.environment().own_job());
+    let trigger = job.as_ref().and_then(|job| job.controls.as_ref()?.scheduled.as_ref());
+    trigger.is_some_and(|it| {
+        let stored = state.config.revision_at(&path(&[schedules::SECTION, &it.schedule, "params"]));
+        stored < Some(state.first_layered_revision)
+    })
+}
+
+/// What is read together with a frozen path: within the same `app/NAME`, and elsewhere.
+fn siblings(frozen: &[ConfigPath], readers: &BTreeSet<Vec<String>>) -> [BTreeSet<ConfigPath>; 2] {
+    let overlaps = |one: &ConfigPath, other: &ConfigPath| one.covers(other) || other.covers(one);
+    let service = |at: &ConfigPath| Vec::from_iter(at.segments().take(2).map(String::from));
+    let [mut near, mut far] = [BTreeSet::new(), BTreeSet::new()];
+    for reads in readers {
+        let reads = Vec::from_iter(reads.iter().filter_map(|it| ConfigPath::parse(it).ok()));
+        let is_read = |at: &&ConfigPath| reads.iter().any(|it| at.covers(it));
+        let services = BTreeSet::from_iter(frozen.iter().filter(is_read).map(service));
+        let others = reads.iter().filter(|it| !frozen.iter().any(|at| overlaps(at, it)));
+        for other in others.filter(|it| it.section() == "app" && !services.is_empty()) {
+            let group = if services.contains(&service(other)) { &mut near } else { &mut far };
+            group.insert(other.clone());
+        }
+    }
+    [without_descendants(&near), without_descendants(&(&far - &near))]
+}
+
+/// Adds the siblings to `paths`, up to `count_max` in all, and tells the caller.
+pub(super) async fn add_siblings(run: &Run, paths: &mut Vec<String>, count_max: usize) {
+    let state = run.state();
+    if state.feature_level < tiebeam_core::feature_level::FROZEN_LAYERS
+        || is_run_of_older_schedule(run)
+    {
+        return;
+    }
+    let of_nodes = templates::all_templates(&state.config).into_iter().map(|(_, it)| it.reads);
+    let mut readers = BTreeSet::from_iter(of_nodes);
+    let survey = run.cluster().survey_servers().await;
+    readers.extend(survey.servers.iter().map(|it| it.watcher.paths.clone()));
+    let frozen = paths.iter().map(|it| ConfigPath::from_unchecked(it));
+    let frozen = Vec::from_iter(frozen.filter(|it| it.section() == "app"));
+    let [near, far] = siblings(&frozen, &readers);
+    let mut added = Vec::from_iter(near);
+    let mut open = added.split_off(added.len().min(count_max.saturating_sub(paths.len())));
+    open.extend(far);
+    if !added.is_empty() {
+        run.warn(format!(
+            "this also freezes {}, which templates read with the frozen paths. `only: true` leaves \
+             that out",
+            list_some(&added, NAMED_MAX)
+        ));
+    }
+    if !open.is_empty() {
+        run.warn(format!(
+            "templates read {} with the frozen paths, and that can still change. To freeze it, add \
+             it to `paths`",
+            list_some(&open, NAMED_MAX)
+        ));
+    }
+    paths.extend(added.iter().map(ConfigPath::to_string));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_is_read_with_a_frozen_path_is_a_sibling() {
+        let frozen = [ConfigPath::from_unchecked("app/shop/prod")];
+        for (reads, near, far) in [
+            ("app/shop/base app/shop/prod", "app/shop/base", ""),
+            ("app/shop/base app/shop/prod/db app/mail nodes", "app/shop/base", "app/mail"),
+            ("app/shop/base app/shop/staging", "", ""),
+            ("app/shop/prod app/shop-old/base", "", "app/shop-old/base"),
+            ("app/shop app/mail", "", ""),
+        ] {
+            let readers = BTreeSet::from([Vec::from_iter(reads.split(' ').map(String::from))]);
+            let found = siblings(&frozen, &readers)
+                .map(|all| Vec::from_iter(all.iter().map(ConfigPath::as_str)).join(" "));
+            assert_eq!(found, [near, far], "{reads}");
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! Tells a job that takes a change back, which passes a freeze, from one that brings it back.
+
+use crate::framework::environment::History;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use tiebeam_core::freezes::{Freeze, WAYS_BACK};
+use tiebeam_core::job::declaration::Params;
+use tiebeam_core::{ConfigPath, State};
+use tiebeam_proto::path::overlap;
+use tiebeam_proto::record::{Change, JobRecord};
+
+fn revision_param(params: &Params) -> Option<u64> {
+    params.get("revision").and_then(Value::as_u64)
+}
+
+/// The oldest revision that this job has taken back.
+fn first_taken_back(history: &dyn History, record: &JobRecord) -> Option<u64> {
+    match &*record.name {
+        "config_undo" => revision_param(&record.parameters),
+        "config_rollback" => Some(revision_param(&record.parameters)? + 1),
+        "config_revert" => {
+            let job = history.job_record(record.parameters.get("job_id")?.as_str()?);
+            // Without that record, at least the revision before the revert has the change.
+            job.and_then(|it| it.result.result_revision)
+                .or(Some(record.result.result_revision? - 1))
+        }
+        _ => None,
+    }
+}
+
+/// Whether a call with this diff passes the freeze. It does not if it returns to a change that was
+/// taken back before the freeze began. A revert always passes, because its timer would too.
+pub fn passes(
+    state: &State,
+    history: &dyn History,
+    (job, params): (&str, &Params),
+    freeze: &Freeze,
+    changes: &[Change],
+) -> bool {
+    let Some(revision) = revision_param(params).filter(|_| WAYS_BACK.contains(&job)) else {
+        return WAYS_BACK.contains(&job);
+    };
+    let (restored, reversed) = if job == "config_undo" {
+        (revision - 1, BTreeSet::from([revision]))
+    } else {
+        let frozen =
+            changes.iter().filter(|it| freeze.paths.iter().any(|at| overlap(at, &it.path)));
+        let last =
+            |it: &Change| state.config.revision_at_or_above(&ConfigPath::from_unchecked(&it.path));
+        (revision, frozen.map(last).collect())
+    };
+    let mut records = reversed.into_iter().filter_map(|it| history.record_of_revision(it).ok()?);
+    !records.any(|record| {
+        record.stages.finished < Some(freeze.from)
+            && first_taken_back(history, &record).is_some_and(|first| first <= restored)
+    })
+}
