@@ -208,10 +208,14 @@ impl State {
         within_s: u64,
         (config, changes): (&ConfigTree, &[Change]),
     ) {
-        // The first cron schedule appears in the diff as the addition of the whole section
-        // `schedules`. Track only the paths of the added schedules. Otherwise a later change to any
-        // other schedule would conflict with this unconfirmed change.
-        let own_paths = |it: &Change| paths_by_entry(it, schedules::SECTION, it.value.as_ref());
+        // A section's first entry appears in the diff as the addition of the whole section. A later
+        // change of any other entry must not conflict with this one.
+        let is_by_entry = self.feature_level >= crate::feature_level::WAITING_ENTRIES;
+        let own_paths = |it: &Change| {
+            let is_new_section = is_by_entry && it.old.is_none() && !it.path.contains('/');
+            let section = if is_new_section { &it.path } else { schedules::SECTION };
+            paths_by_entry(it, section, it.value.as_ref())
+        };
         let path = |at: ConfigPath| {
             let old = self.config.get(&at).map(|node| node.to_sealed_value());
             UnconfirmedChangeUndoEntry {

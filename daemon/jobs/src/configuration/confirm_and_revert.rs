@@ -18,6 +18,8 @@ use tiebeam_core::unconfirmed_changes::{
     no_unconfirmed_change_message,
 };
 use tiebeam_core::{ConfigPath, feature_level};
+use tiebeam_proto::path::covers;
+use tiebeam_proto::record::JobRecord;
 
 params! { struct Args<'a> {
     /// the job that made the change
@@ -127,11 +129,29 @@ async fn config_revert(run: Run) -> Result<Value, JobError> {
     }
     if let Some(record) = run.history().job_record(job_id(run.params())) {
         undone_marks::take_back_plain(&run, &record)?;
+        remove_emptied_sections(&run, &record)?;
     }
     seal_newly_marked_values(&run)?;
     run.use_undo_reserve();
     crate::shared::template_changes::retract_files(&run, revision.unwrap_or(run.state().revision));
     Ok(json!(run.config_changes()))
+}
+
+/// Removes a section that the change has added, unless somebody else uses it by now.
+fn remove_emptied_sections(run: &Run, record: &JobRecord) -> Result<(), JobError> {
+    let state = run.state();
+    let others = state.unconfirmed.values().filter(|it| it.job != record.job);
+    let held = Vec::from_iter(others.flat_map(|it| &it.paths));
+    for change in record.change.iter().filter(|it| it.old.is_none() && !it.path.contains('/')) {
+        let section = ConfigPath::from_unchecked(&change.path);
+        if !held.iter().any(|it| covers(&change.path, &it.path))
+            && run.config().get(&section).is_some_and(|it| it.children().next().is_none())
+        {
+            run.depend_on(&section);
+            run.remove_config(&section)?;
+        }
+    }
+    Ok(())
 }
 
 /// A revert can bring a clear value back to a marked path, or a mark back to a clear value.
