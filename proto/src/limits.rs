@@ -21,6 +21,8 @@ pub const VALUES_MAX: usize = 128 << 10;
 pub const CALL_VALUES_MAX: usize = CONFIG_LIMITS.1 / 8;
 /// The largest output that the record of a read by `job_exec` keeps.
 pub const READ_OUTPUT_KEPT_MAX: usize = 16 << 10;
+/// The record of a refused change keeps values or a definition up to this size.
+pub const REFUSED_PARAMETER_BYTES_MAX: usize = 64 << 10;
 /// Maximum number of calls in a JSON-RPC batch or a `system.multicall`.
 pub const BATCH_MAX: usize = 100;
 /// Largest body that is read before login (`user_login`, `user_init`).

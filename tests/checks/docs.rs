@@ -201,6 +201,7 @@ fn limits() -> BTreeMap<&'static str, String> {
         ("BODY_BYTES_MAX", format_bytes(limits::BODY_BYTES_MAX)),
         ("NESTING_MAX", limits::NESTING_MAX.to_string()),
         ("READ_OUTPUT_KEPT_MAX", format_bytes(limits::READ_OUTPUT_KEPT_MAX)),
+        ("REFUSED_PARAMETER_BYTES_MAX", format_bytes(limits::REFUSED_PARAMETER_BYTES_MAX)),
         ("CALL_BYTES_MAX", format_bytes(limits::CALL_BYTES_MAX)),
         ("CALL_BYTES_UNVERIFIED", format_bytes(limits::CALL_BYTES_UNVERIFIED)),
         ("VALUES_MAX", limits::VALUES_MAX.to_string()),

@@ -20,7 +20,7 @@ use tiebeam_core::raft_proposal::{
     JobFunctionResult, JobIdempotencyKey, JobSubmission, RequiredJobRights, SingleEntryJobProposal,
 };
 use tiebeam_core::{State, feature_level};
-use tiebeam_proto::limits::REPLANS_MAX;
+use tiebeam_proto::limits::{REFUSED_PARAMETER_BYTES_MAX, REPLANS_MAX};
 use tiebeam_proto::record::{JobRecord, Mode, RequestFacts, Stages};
 use tiebeam_proto::{ErrorCode, Kind, Outcome, RpcError, canonical, time::Time};
 
@@ -145,6 +145,18 @@ fn may_await_schema(state: &State, declaration: &Declaration, params: &Params) -
     declaration.kind == Kind::Modify
         && state.has_lock_conflict(&[PathLock::read("schemas")])
         && hidden.iter().any(|names| !names(state, params).is_empty())
+}
+
+/// A refused change keeps only the size and digest of a large parameter. Otherwise a client that
+/// retries it would push the real changes out of the history.
+fn without_large_values(params: &Params) -> Arc<Params> {
+    let shortened = params.iter().map(|(name, value)| {
+        let bytes = canonical::to_vec(value).len();
+        let summary =
+            || json!({"bytes": bytes, "sha256": canonical::hex(&canonical::digest(value))});
+        (name.clone(), if bytes > REFUSED_PARAMETER_BYTES_MAX { summary() } else { value.clone() })
+    });
+    Arc::new(shortened.collect())
 }
 
 impl<F: FaultInjector> AdmittedJobCall<F> {
@@ -275,10 +287,13 @@ impl<F: FaultInjector> AdmittedJobCall<F> {
     /// `finished` are the wall-clock times at which the job function started and returned.
     pub fn build_single_entry_job(
         &self,
-        submission: JobSubmission,
+        mut submission: JobSubmission,
         mut plan: JobFunctionResult,
         (scheduled, finished): (Time, Time),
     ) -> SingleEntryJobProposal {
+        if plan.outcome != Outcome::Ok && self.declaration.takes_configuration {
+            submission.parameters = without_large_values(&submission.parameters);
+        }
         if self.faults.should_skip_step(InjectableExecutorFault::SendReads) {
             plan.reads.clear();
         }
