@@ -33,10 +33,20 @@ def assert_stops_nobody(fleet, member, value):
     assert {other.text() for other in fleet.others(member)} == {value}
 
 
-def test_a_server_that_was_failing_before(service, make_fleet):
+def test_a_failed_server_that_is_gone(service, make_fleet):
+    fleet = make_fleet(service, 3)
+    broken = fleet.fail_on_the_first("two")
+    broken.shut_down()
+    service.set("three")
+    fleet.wait_for("current", *fleet.others(broken))
+
+
+def test_a_failed_server_that_a_retry_has_passed_over(cluster, service, make_fleet):
     fleet = make_fleet(service, 3)
     broken = fleet.fail_on_the_first("two")
     broken.refuse("two", "three")
+    cluster.output("template_release", retry=True)
+    fleet.wait_for("current", *fleet.others(broken))
     assert_stops_nobody(fleet, broken, "three")
 
 

@@ -2,6 +2,7 @@
 
 At most `batch` servers reload at once, and a good value reaches all. One that fails everywhere
 reaches one server, and one more for each change of master and each restart in a turn.
+An unrelated change carries it to no further server.
 
 TIEBEAM_TURN_ROUNDS is the number of times that each kind of value meets each event, 1 by default.
 """
@@ -45,6 +46,14 @@ def disturb(fleet, event, value):
     return int(had_turn)
 
 
+def change_another_part(fleet, value):
+    for number in range(2):
+        fleet.service.set(changed := f"{value}-{number}")
+        wait_for("a reload", lambda changed=changed: fleet.loaded(changed))
+        time.sleep(GLANCE_S)
+        assert fleet.loaded(changed) <= fleet.loaded(value), fleet.events()[-60:]
+
+
 def install(fleet, value):
     fleet.service.set(value)
     fleet.wait_until_current()
@@ -78,6 +87,7 @@ def test_the_limits_hold_through_any_failures(make_cluster, make_fleet):
             limits[value] = 1 + more
             wait_for("a failure", lambda: any(row["held_up_by"] for row in fleet.rows().values()))
             time.sleep(BEYOND_NEW_MASTER_S if event == "master" else GLANCE_S)
+            change_another_part(fleet, value)
         if kind != "good":
             install(fleet, f"mended{number}")
         assert fleet.most_at_once() <= batch, fleet.events()[-60:]

@@ -1,6 +1,7 @@
 //! What the cluster knows of the servers that run `tiebeam render --watch`.
 
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use tiebeam_core::ConfigPath;
 use tiebeam_proto::rollout::attempt;
@@ -89,6 +90,8 @@ pub struct Present {
     /// The last change of the paths, or above a missing one. Servers that also read paths of their
     /// own differ in their versions, but have this in common after a change for all.
     pub revision: u64,
+    /// That revision for each path.
+    pub revisions: BTreeMap<String, u64>,
     /// The last change of those paths that exist.
     pub written: u64,
     /// The last request for another try, or 0.
@@ -177,6 +180,11 @@ impl Server {
             && self.watcher.report.harm_revision.is_none_or(|it| it >= self.present.written)
     }
 
+    /// Whether no request for another try has come since that attempt.
+    pub(super) fn is_since_last_retry(&self, claim: Option<&String>) -> bool {
+        claim.is_some_and(|it| it.ends_with(&attempt("", self.present.retried)))
+    }
+
     /// Whether the present values may have taken the server down.
     pub(super) fn has_died(&self) -> bool {
         self.state == ServerState::Failing && self.watcher.is_silent_after(self.age_ms)
@@ -263,7 +271,13 @@ mod tests {
         (report["host"], report["template"]) = (json!("web1"), json!("shop"));
         let report = serde_json::from_value(report).unwrap();
         let watcher = Watcher { user: "shop".to_owned(), report, ..Watcher::default() };
-        let present = Present { version: "v2".to_owned(), revision: 2, written: 2, retried: 7 };
+        let present = Present {
+            version: "v2".to_owned(),
+            revision: 2,
+            written: 2,
+            retried: 7,
+            ..Present::default()
+        };
         Server::new(Arc::new(watcher), 1000 * age_s, Arc::new(present))
     }
 

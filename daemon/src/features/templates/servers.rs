@@ -51,18 +51,19 @@ impl PeerRequest for ReportsRequest {
 }
 
 fn present_values(engine: &Engine, state: &State, paths: &[String]) -> Present {
-    let (mut digests, mut revision, mut written) = (Vec::new(), 0, 0);
+    let (mut digests, mut revisions, mut written) = (Vec::new(), BTreeMap::new(), 0);
     for path in paths.iter().map(|path| ConfigPath::from_unchecked(path)) {
         digests.push(match engine.value_digests.shared(state, &path, Form::Exact) {
             Some(shared) => shared.digest.clone(),
             None => Form::Exact.encode(state.config.redacted_value(&path).as_ref()).digest,
         });
-        revision = revision.max(state.config.revision_at_or_above(&path));
+        revisions.insert(path.to_string(), state.config.revision_at_or_above(&path));
         written = written.max(state.config.revision_at(&path).unwrap_or(0));
     }
     let retried = last_retry(state, paths.iter().map(String::as_str)).unwrap_or(0);
     let version = values_version(digests.iter(), last_release(state));
-    Present { version, revision, written, retried }
+    let revision = revisions.values().copied().max().unwrap_or(0);
+    Present { version, revision, revisions, written, retried }
 }
 
 /// Compares the reports with the present values.

@@ -18,7 +18,7 @@ use tiebeam_core::membership::RaftId;
 use tiebeam_core::unconfirmed_changes::{UNCONFIRMED_MAX, UnconfirmedChange};
 use tiebeam_core::{ConfigPath, State, feature_level};
 use tiebeam_jobs::framework::servers::{Failure, Key, Server, Watcher};
-use tiebeam_jobs::framework::turns::{Turns, count_spared, culprits};
+use tiebeam_jobs::framework::turns::{Turns, count_spared, harmed_servers};
 use tokio::sync::Notify;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -142,7 +142,7 @@ fn is_reverted_by(engine: &Engine, state: &State, change: &UnconfirmedChange, by
 
 /// Notes the waiting changes with which a server has failed, and returns the latest such failures.
 pub(super) fn note_failures(engine: &Engine, state: &State, servers: &[Server]) -> Vec<Failure> {
-    let culprits = if state.unconfirmed.is_empty() { Vec::new() } else { culprits(servers) };
+    let culprits = if state.unconfirmed.is_empty() { Vec::new() } else { harmed_servers(servers) };
     for change in state.unconfirmed.values().filter(|it| failure_of(&it.job).is_none()) {
         if let Some(server) = culprits.iter().find(|it| is_reverted_by(engine, state, change, it)) {
             let (job, spared) = (change.job.clone(), count_spared(servers, server));
