@@ -8,7 +8,7 @@ use crate::backup_catalog::{CLOCK_TOLERANCE_US, DatabaseBackupCatalogEntry as Ba
 use crate::backup_upgrade_node_requests::DatabaseRecoveryTarget;
 use crate::config::ResolvedDatabase;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::State;
 
 /// What a cluster knows of its database's archives without the store.
@@ -100,6 +100,9 @@ pub struct ArchiveHistory<'a> {
     shared: BTreeMap<&'a str, Option<i64>>,
     /// The newest backup of each earlier incarnation.
     inherited: BTreeMap<Option<i64>, &'a Backup>,
+    /// The archives that another restored cluster has begun after the last one that this cluster
+    /// knows. Beside a database without commits, a drill looks like a recovery.
+    doubtful: BTreeSet<&'a str>,
 }
 
 impl<'a> ArchiveHistory<'a> {
@@ -126,7 +129,24 @@ impl<'a> ArchiveHistory<'a> {
         };
         let mut inherited = BTreeMap::from_iter(backups.iter().map(|it| (it.incarnation_us, *it)));
         inherited.retain(|_, backup| is_inherited(backup));
-        ArchiveHistory { backups, shared, inherited }
+        let known = chain.iter().find(|it| lineage.is_last(it)).or(chain.first());
+        let known = known.and_then(|it| it.incarnations[1]).unwrap_or(0);
+        let is_doubtful =
+            |it: &&Span<'_>| is_restored && !lineage.owns(it) && it.incarnations[0] > Some(known);
+        let doubtful = chain.iter().filter(is_doubtful).map(|it| it.archive).collect();
+        ArchiveHistory { backups, shared, inherited, doubtful }
+    }
+
+    /// If this backup may be a drill's, returns the newest backup of each cluster that may have
+    /// been the real one, oldest first.
+    pub fn rivals_of(&self, backup: &Backup) -> Vec<&'a Backup> {
+        if !self.doubtful.contains(&*backup.archive) {
+            return Vec::new();
+        }
+        let cluster =
+            |it: &Backup| it.incarnation_us.filter(|_| self.doubtful.contains(&*it.archive));
+        let newest = BTreeMap::from_iter(self.backups.iter().map(|it| (cluster(it), *it)));
+        newest.into_values().collect()
     }
 
     /// Whether this is the newest backup of a cluster from which this one was restored. That

@@ -89,8 +89,14 @@ impl World {
         let incarnation_us = Some(self.now_s * SECOND);
         let held = Lineage { incarnation_us, is_archiving: false, ..saved.clone() };
         let history = ArchiveHistory::new(self.backups.iter(), &held);
-        let restored = archive_of(history.choose(EndOfArchive).unwrap());
-        assert_eq!(restored, self.clusters[0].archive, "a recovery has the newest commits");
+        let chosen = history.choose(EndOfArchive).unwrap();
+        let rivals = history.rivals_of(chosen);
+        let offered = if rivals.is_empty() { vec![chosen] } else { rivals };
+        let has_newest = offered.iter().any(|it| archive_of(it) == self.clusters[0].archive);
+        assert!(has_newest, "a recovery has the newest commits, or asks");
+        let has_recovered = saved.incarnation_us != self.clusters[0].lineage.incarnation_us;
+        let has_known = self.backups.iter().any(|it| Some(&it.archive) == saved.archive.as_ref());
+        assert!(offered.len() == 1 || has_recovered || !has_known, "it asks without need");
         let lineage = Lineage { is_archiving: true, ..held };
         Cluster { lineage, ..self.clusters[0].clone() }
     }
@@ -201,4 +207,22 @@ fn a_drill_beside_an_idle_original_leaves_it_its_newest_backup() {
     let listing = DatabaseBackupListing { backups: backups.into(), ..Default::default() };
     let history = ArchiveHistory::new(listing.backups.iter(), &drill);
     assert!(listing.removable_backups("", &history, 1000).is_empty());
+}
+
+#[test]
+fn a_recovery_does_not_guess_between_an_idle_original_and_a_later_archive() {
+    for (later_incarnation_us, known, count) in
+        [(150 * SECOND, "0", 2), (150 * SECOND, "expired", 2), (150 * SECOND, "1", 0), (0, "0", 0)]
+    {
+        let mut backups = overlapping(Some(0));
+        backups[0].wal = Some(BackupWalCoverage { until_s: 100, has_gap: false });
+        backups[1].incarnation_us = Some(later_incarnation_us);
+        let incarnation_us = Some(1000 * SECOND);
+        let held = Lineage { archive: Some(known.into()), is_archiving: false, incarnation_us };
+        let history = ArchiveHistory::new(backups.iter(), &held);
+        for target in [EndOfArchive, Time(300 * SECOND)] {
+            assert_eq!(history.rivals_of(history.choose(target).unwrap()).len(), count, "{known}");
+        }
+        assert!(history.rivals_of(&backups[0]).is_empty());
+    }
 }

@@ -1,5 +1,6 @@
 """Who begins a WAL archive, and whose commits a restore takes from a shared store."""
 
+import re
 import time
 from datetime import UTC, datetime
 
@@ -43,7 +44,8 @@ def restore_cluster(shop, make_site, tiebeamd, tmp_path):
     """`save()` backs the cluster up, and returns steps 1 and 3 of disaster-recovery.md."""
     archive = [tmp_path / "backup.tar", "--passphrase-file", shop.cluster.password_file]
 
-    def restore():
+    def restore(declined=None):
+        """`declined` gets the refusal of the first call, and returns further parameters."""
         site = make_site(1)
         [node] = site.nodes
         node.stop()
@@ -51,7 +53,10 @@ def restore_cluster(shop, make_site, tiebeamd, tmp_path):
         tiebeamd("restore", "--from", *archive, node=node)
         node.start()
         site.cluster.client = site.cluster.connect()
-        site.cluster.output("db_restore", db_name="shop", time="latest", force=True)
+        params = {"db_name": "shop", "time": "latest", "force": True}
+        if declined:
+            params |= declined(site.cluster.exec("db_restore", **params))
+        site.cluster.output("db_restore", **params)
         info = site.cluster.output("db_info", db_name="shop")
         return Database(site, "shop", {"connect": info["connect"], "port": shop.port})
 
@@ -160,3 +165,25 @@ def test_a_drill_beside_a_living_cluster_and_then_a_real_recovery(shop, restore_
     numbers, _ = restored_numbers(recovered.site, time="latest")
     assert numbers == expected | {*range(301, 311)}
     print(f"recovery: {len(expected)} of {len(expected)} rows, and {len(numbers)} after 10 more")
+
+
+@pytest.mark.long
+def test_a_recovery_after_a_drill_beside_an_idle_original(shop, restore_cluster):
+    def choose_production(result):
+        assert result.name == "DECLINED" and "--archive-of" in result.description
+        assert re.findall('"(.*?)"', result.description) == [own, of_drill]
+        return {"archive_of": own}
+
+    own = shop.back_up()
+    shop.insert(1, 20)
+    shop.switch_wal()
+    shop.wait_until_archived(shop.site.nodes[0])
+    restore = restore_cluster()
+    shop.site.kill_node(*shop.site.nodes)
+    # The clocks of a store and of a database may be 5 s apart.
+    time.sleep(6)
+    drill = restore()
+    drill.sql("delete from numbers")
+    of_drill = drill.back_up()
+    drill.site.kill_node(*drill.site.nodes)
+    assert restore(choose_production).numbers() == set(range(1, 21))

@@ -33,6 +33,8 @@ params! { struct Args<'a> {
     time: Option<&'a str> = optional(Line);
     /// with `time`: the database whose backups are used (default: db_name)
     from: Option<&'a str> = optional(Line);
+    /// with `time`: an id from db_backup_list; only the archive of that backup is used
+    archive_of: Option<&'a str> = optional(Line);
     /// ConfD's types all do the same
     restore_type: Option<&'a str> = optional(Line);
     /// also if db_stop could not reach every instance, if `latest` lacks the newest commits, or if
@@ -64,6 +66,9 @@ fn restore_target(params: &Params) -> Result<DatabaseRecoveryTarget, RpcError> {
     match args.time {
         None if args.from.is_some() => {
             Err(RpcError::invalid("from", "`backup_id` names its database: leave `from` out"))
+        }
+        None if args.archive_of.is_some() => {
+            Err(RpcError::invalid("archive_of", "it goes with `time`, in place of `backup_id`"))
         }
         None => Ok(DatabaseRecoveryTarget::EndOfBackup),
         Some("latest") => Ok(DatabaseRecoveryTarget::EndOfArchive),
@@ -140,6 +145,15 @@ fn history_of_source<'a>(
 ) -> Result<ArchiveHistory<'a>, JobError> {
     let mut backups = Vec::from_iter(backup_lookup::all_backups(volumes).map(|(_, it)| it));
     backups.retain(|backup| backup.database == source && backup.confirmed_us.is_some());
+    if let Some(id) = Args::read(run.params()).archive_of {
+        let (_, named) = backup_lookup::find_backup(&backup_lookup::index_by_path(volumes), id)?;
+        backups.retain(|backup| backup.archive == named.archive);
+        if backups.is_empty() {
+            let text = format!("`archive_of` names a backup of {}: give `from`", named.database);
+            return Err(JobError::Declined(text));
+        }
+        return Ok(ArchiveHistory::new(backups.into_iter(), &Lineage::default()));
+    }
     let own = own.filter(|own| backups.iter().any(|backup| backup.database_id == own.config.id));
     backups.retain(|backup| own.is_none_or(|own| backup.database_id == own.config.id));
     let Some(first) = backups.first() else {
@@ -171,6 +185,27 @@ fn refuse(history: &ArchiveHistory<'_>, source: &str, cause: &str) -> JobError {
     JobError::Declined(format!("{cause}: {source} can be restored {ranges}"))
 }
 
+/// Only a person knows whether a later archive is that of a recovery or of a drill.
+fn refuse_rivals(
+    volumes: &[RemoteVolumeBackups],
+    rivals: &[&DatabaseBackupCatalogEntry],
+) -> Result<(), JobError> {
+    if rivals.is_empty() {
+        return Ok(());
+    }
+    let described = rivals.iter().filter_map(|rival| {
+        let (volume, _) = backup_lookup::all_backups(volumes).find(|(_, it)| it == rival)?;
+        let id = backup_lookup::backup_id(volume.id, rival);
+        let (_, until) = rival.restorable_range_us()?;
+        Some(format!("{id:?} has commits until {}", Time(until).to_rfc3339()))
+    });
+    let described = Vec::from_iter(described).join(", and that of ");
+    Err(JobError::Declined(format!(
+        "a restored cluster has begun a later archive, in a drill or in a recovery. The archive of \
+         the backup {described}. Repeat the call with --archive-of and the id of the right one"
+    )))
+}
+
 /// `unsent` is the reason why the running source could not archive its newest commits.
 async fn choose_backup<'a>(
     run: &Run,
@@ -182,11 +217,17 @@ async fn choose_backup<'a>(
     let history = history_of_source(run, volumes, source, own.as_ref())?;
     let refusal = |cause: &str| refuse(&history, source, cause);
     let target = restore_target(run.params())?;
-    if target != DatabaseRecoveryTarget::EndOfArchive {
-        return history.choose(target).ok_or_else(|| refusal("`time` is outside the archive"));
+    let is_latest = target == DatabaseRecoveryTarget::EndOfArchive;
+    let cause = if is_latest {
+        "the newest WAL lies beyond a gap"
+    } else {
+        "`time` is outside the archive"
+    };
+    let backup = history.choose(target).ok_or_else(|| refusal(cause))?;
+    refuse_rivals(volumes, &history.rivals_of(backup))?;
+    if !is_latest {
+        return Ok(backup);
     }
-    let backup = history.choose(target);
-    let backup = backup.ok_or_else(|| refusal("the newest WAL lies beyond a gap"))?;
     // The State of a held database is older than its archives.
     let Some(own) = own.filter(|own| !own.is_held_after_recovery()) else { return Ok(backup) };
     let Some(why) = describe_missing_commits(run, &own, backup).await?.or(unsent) else {
