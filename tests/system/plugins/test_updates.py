@@ -102,3 +102,14 @@ def test_a_change_names_the_jobs_that_will_not_run(cluster, gate, verb):
     gate.open()
     assert [cluster.result(job).name for job in (running, waiting)] == ["OK", "CONFLICT"]
     cluster.cli("cancel", deferred, foreign)
+
+
+def test_other_code_with_the_same_version_keeps_the_replaced_archive(cluster):
+    good, bad = ({"script": f"echo {word}"} for word in ("good", "bad"))
+    for _ in range(2):
+        assert "go back" not in install(cluster, "wiki", say=good).stderr
+    way_back = re.search("tiebeam (plugin_add .*)", install(cluster, "wiki", say=bad).stderr)[1]
+    assert "bad" in cluster.cli("wiki_say").stdout
+    cluster.cli(*way_back.split())
+    assert "good" in cluster.cli("wiki_say").stdout
+    assert len(cluster.output("file_list", path="plugins/wiki-")) == 2

@@ -13,7 +13,7 @@ use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::progress_bar::is_stderr_interactive;
 use crate::cli::output::sizes_and_transfer_bar::TransferProgressBar;
 use crate::cli::session::CliSession;
-use read_and_pack::PluginFolder;
+use read_and_pack::{PackedPlugin, PluginFolder};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
@@ -100,6 +100,27 @@ impl RunnableSubcommand for PluginCommand {
     }
 }
 
+/// Copies an archive with other content to a name with its hash, and returns that name.
+fn keep_replaced_archive(
+    client: &crate::blocking::Client,
+    file: &str,
+    new: &PackedPlugin,
+) -> Result<Option<String>, CliError> {
+    let path = format!("plugins/{file}");
+    let listed = client.run("file_list", json!({"path": path}), &StartOptions::volatile())?;
+    let first = &listed.result_output.unwrap_or_default()[0];
+    let Some(hash) =
+        first["sha256"].as_str().filter(|it| first["path"] == path && *it != new.sha256)
+    else {
+        return Ok(None);
+    };
+    let mut content = Vec::new();
+    client.download(&path, &mut content, |_, _| {})?;
+    let kept = format!("{}-{hash:.12}.tar", file.trim_end_matches(".tar"));
+    client.upload(&PackedPlugin::new(&content)?.path(), &format!("plugins/{kept}"), |_, _| {})?;
+    Ok(Some(kept))
+}
+
 fn add(
     session: &mut CliSession,
     folder: &Path,
@@ -108,11 +129,15 @@ fn add(
     let plugin = PluginFolder::read(folder)?;
     let client = session.client()?;
     let archive = plugin.pack()?;
-    // A dry run uploads the plug-in's archive too, so give that archive a different file name.
-    // Under the normal name it would overwrite the stored archive with the same version number,
-    // which the operator may need for a rollback.
+    // A dry run uploads the archive too, and must not replace the one of this version.
     let suffix = if options.dry_run { "-planned" } else { "" };
     let file = format!("{}-{}{suffix}.tar", plugin.manifest.name, plugin.manifest.version);
+    if !options.dry_run
+        && let Some(kept) = keep_replaced_archive(&client, &file, &archive)?
+    {
+        let way_back = format!("tiebeam plugin_add --file {kept}");
+        session.print_note_to_stderr(&format!("this replaces {file}; to go back: {way_back}"));
+    }
     let bar = TransferProgressBar::new("copying to the other nodes");
     client.upload(&archive.path(), &format!("plugins/{file}"), |done, total| {
         bar.update(done, total)

@@ -1,6 +1,7 @@
 //! Reads a plug-in's folder, and packs it into a tar archive that depends only on its content.
 
 use crate::cli::output::cli_error::CliError;
+use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -23,11 +24,25 @@ pub(super) struct PluginFolder {
 }
 
 /// A plug-in's tar archive in an in-memory file (memfd), so that the upload can open it by path.
-pub(super) struct PackedPlugin(File);
+pub(super) struct PackedPlugin {
+    file: File,
+    pub sha256: String,
+}
+
+fn packing_error(source: io::Error) -> CliError {
+    CliError::Terminal { what: "pack the plug-in", source }
+}
 
 impl PackedPlugin {
+    pub fn new(archive: &[u8]) -> Result<PackedPlugin, CliError> {
+        let memory = rustix::fs::memfd_create("plugin", rustix::fs::MemfdFlags::CLOEXEC);
+        let mut file = File::from(memory.map_err(|no| packing_error(no.into()))?);
+        io::Write::write_all(&mut file, archive).map_err(packing_error)?;
+        Ok(PackedPlugin { file, sha256: tiebeam_proto::canonical::hex(&Sha256::digest(archive)) })
+    }
+
     pub fn path(&self) -> PathBuf {
-        PathBuf::from(format!("/proc/self/fd/{}", self.0.as_raw_fd()))
+        PathBuf::from(format!("/proc/self/fd/{}", self.file.as_raw_fd()))
     }
 }
 
@@ -92,9 +107,7 @@ impl PluginFolder {
     }
 
     pub fn pack(&self) -> Result<PackedPlugin, CliError> {
-        let failed = |source| CliError::Terminal { what: "pack the plug-in", source };
-        let memory = rustix::fs::memfd_create("plugin", rustix::fs::MemfdFlags::CLOEXEC);
-        let mut archive = tar::Builder::new(File::from(memory.map_err(|no| failed(no.into()))?));
+        let mut archive = tar::Builder::new(Vec::new());
         for (name, mode) in &self.modes {
             let path = self.root.join(name);
             let content = fs::read(&path).map_err(read_error(&path))?;
@@ -104,8 +117,8 @@ impl PluginFolder {
             header.set_mtime(0);
             header.set_uid(0);
             header.set_gid(0);
-            archive.append_data(&mut header, name, content.as_slice()).map_err(failed)?;
+            archive.append_data(&mut header, name, content.as_slice()).map_err(packing_error)?;
         }
-        archive.into_inner().map(PackedPlugin).map_err(failed)
+        PackedPlugin::new(&archive.into_inner().map_err(packing_error)?)
     }
 }
