@@ -13,13 +13,13 @@ UNFILLED = ['""', "", "'{< key.pem}'", f"ENC[AES256_GCM,data:{MARKER},iv:aa,tag:
 
 @pytest.mark.parametrize("head", HEADS.values(), ids=HEADS)
 @pytest.mark.parametrize("moved", ["teams/mail.yaml", "a/b/mail.yml", "mail.json"])
-def test_a_moved_file_is_not_pruned(pipeline, head, moved):
+def test_a_moved_file_is_neither_ignored_nor_pruned(pipeline, head, moved):
     pipeline.write({"a.yaml": head, "mail.yaml": MAIL})
     pipeline.apply()
     pipeline.write({"a.yaml": head, moved: MAIL})
     with pipeline.changes_nothing():
         for call in (pipeline.diff, pipeline.apply):
-            assert moved in warnings(call())
+            assert moved in call(status=2)
             assert moved in call(None, "--prune", status=2)
         assert moved not in pipeline.diff(None, f"prod/{moved}", "--prune")
 
@@ -63,11 +63,19 @@ def test_an_unread_file_is_found_behind_a_link(pipeline):
     assert "teams/mail.yaml" in pipeline.apply(None, "--prune", status=2)
 
 
-def test_an_unread_file_does_not_stop_the_prune_of_other_entries(pipeline):
-    pipeline.apply({"devices": {"n1": {"up_s": 60}, "n2": {}}})
-    pipeline.write({"a.yaml": HEADS["unnamed"], "old/a.yaml": "devices: {n1: {}, n3: {}}"})
-    assert "old/a.yaml" in warnings(pipeline.apply(None, "--prune"))
+def test_an_unread_file_is_left_out_by_naming_the_others(pipeline):
+    pipeline.write({"a.yaml": HEADS["unnamed"], "old/a.yaml": "devices: {n3: {}}"})
+    assert "old/a.yaml" in pipeline.apply(status=2)
+    pipeline.run("cluster", "apply", "prod/a.yaml", "--yes")
     assert pipeline.export()["devices"] == {"n1": {}}
+
+
+def test_a_directory_with_another_name_has_a_definition_of_its_own(pipeline):
+    files = {"a.yaml": HEADS["named"], "lab/name.yaml": "name: lab", "lab/mail.yaml": MAIL}
+    pipeline.write(files | {"other.json": '{"name": "other", "devices": {"o": {}}}'})
+    assert warnings(pipeline.apply()) == ""
+    pipeline.write(files | {"other.json": '{"name": "other"}', "teams/mail.yaml": MAIL})
+    assert "teams/mail.yaml" in pipeline.apply(status=2)
 
 
 def test_other_files_are_skipped_in_silence(pipeline):

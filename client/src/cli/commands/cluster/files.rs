@@ -29,7 +29,6 @@ pub(super) struct Definition {
     job_schemas: BTreeMap<String, Value>,
     /// The real paths of the files that were read, also as a template's `source`.
     used: std::cell::RefCell<BTreeSet<PathBuf>>,
-    unread: Vec<UnreadFile>,
 }
 
 fn unusable(place: impl std::fmt::Display, why: impl std::fmt::Display) -> CliError {
@@ -126,7 +125,6 @@ impl Definition {
             job_schemas: BTreeMap::new(),
             used: BTreeSet::from_iter(sources.secrets.iter().flat_map(|it| it.canonicalize()))
                 .into(),
-            unread: Vec::new(),
         };
         for path in &sources.paths {
             let files = if path.is_dir() { files_in(path, sources)? } else { vec![path.clone()] };
@@ -135,25 +133,16 @@ impl Definition {
                 joined.used.get_mut().extend(file.canonicalize());
             }
         }
+        let mut unread = Vec::new();
         for file in sources.paths.iter().flat_map(|path| unread::candidates(path)) {
             if file.canonicalize().is_ok_and(|real| joined.used.get_mut().insert(real))
                 && let Ok((_, node)) = read_map(&file, |_| String::new())
             {
-                joined.unread.extend(UnreadFile::new(file, &node));
+                unread.extend(UnreadFile::new(file, &node));
             }
         }
-        session.print_warnings(joined.unread.iter().map(UnreadFile::warning).collect());
+        unread::refuse(session, &unread, (&joined.content, &sources.paths))?;
         Ok(joined)
-    }
-
-    /// Fails if a prune with these changes would remove what an unread file lists.
-    pub fn check_unread_files(
-        &self,
-        session: &mut CliSession,
-        changes: &Value,
-    ) -> Result<(), CliError> {
-        let is_listed = |label: &str| self.places.contains_key(label);
-        self.unread.iter().try_for_each(|file| file.check_not_pruned(session, changes, is_listed))
     }
 
     fn add_file(&mut self, file: &Path, session: &mut CliSession) -> Result<(), CliError> {

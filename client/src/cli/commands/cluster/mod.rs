@@ -110,18 +110,6 @@ impl Call {
         Ok(Call { definition, params })
     }
 
-    fn check_unread_files(
-        &self,
-        session: &mut CliSession,
-        changes: &Value,
-    ) -> Result<(), CliError> {
-        if self.params["prune"] == true {
-            self.definition.check_unread_files(session, changes)
-        } else {
-            Ok(())
-        }
-    }
-
     fn run(
         &self,
         session: &mut CliSession,
@@ -191,7 +179,6 @@ fn diff(
     let result = call.run(session, "cluster_diff", &StartOptions::default())?;
     let output = result.result_output.unwrap_or_default();
     let changes = &output["changes"];
-    call.check_unread_files(session, changes)?;
     session.print_warnings(result.result_warnings);
     session.print_result(&render_changes(changes, &session.screen))?;
     if checks_templates && !is_empty(&output["failing_templates"]) {
@@ -210,7 +197,6 @@ fn apply(
     let planned = call.run(session, "cluster_apply", &options.start_options(true))?;
     let all = &planned.result_plan.as_ref().unwrap_or(&Value::Null)["diff"];
     let changes = &without_ownership(all);
-    call.check_unread_files(session, changes)?;
     session.print_warnings(planned.result_warnings.clone());
     if is_empty(changes) && !is_empty(all) {
         session.print_note_to_stderr(

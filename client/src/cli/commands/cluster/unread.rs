@@ -1,5 +1,5 @@
 //! Finds the files below a definition's directory that look like a part of it, but are not read.
-//! A prune must not take their entries for removed.
+//! An apply would ignore their entries, and a prune would remove them.
 
 use crate::Error;
 use crate::cli::output::cli_error::CliError;
@@ -7,20 +7,19 @@ use crate::cli::session::CliSession;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use tiebeam_inventory::hostlist;
 use tiebeam_proto::ErrorCode;
-use tiebeam_proto::path::{covers, escape};
 use tiebeam_proto::yaml::{Content, Node};
 
-const KEYS: &str = "cluster name settings groups users schemas values credentials programs \
-    profiles advice devices templates feeds schedules permits";
-const REMEDY: &str = "move it beside the others as *.yaml, or give its path too";
+/// The keys that say whose definition it is.
+const LABELS: [&str; 2] = ["cluster", "name"];
+const SECTIONS: &str = "settings groups users schemas values credentials programs profiles advice \
+    devices templates feeds schedules permits";
 
 pub(super) struct UnreadFile {
     path: PathBuf,
-    /// The paths that its entries have in a diff.
-    entries: Vec<String>,
-    name: Option<String>,
+    has_entries: bool,
+    /// Its values of [`LABELS`].
+    labels: [Option<String>; 2],
 }
 
 /// The YAML and JSON files below a directory. Hidden ones are left out.
@@ -49,39 +48,6 @@ pub(super) fn candidates(directory: &Path) -> Vec<PathBuf> {
     files
 }
 
-fn entry_paths(section: &str, content: &Content) -> Option<Vec<String>> {
-    let names: Vec<String> = match content {
-        Content::Scalar { .. } => Vec::new(),
-        Content::List(permits) if section == "permits" => {
-            let holder = |permit: &Node| Some(permit.to_value().ok()?["to"].as_str()?.to_owned());
-            permits.iter().filter_map(holder).collect()
-        }
-        Content::Map(entries) => entries.iter().map(|(name, _)| name.text.clone()).collect(),
-        _ => return None,
-    };
-    let paths = |name: String| match section {
-        "values" => vec![name],
-        "settings" if name == "ssl" => vec![name],
-        "devices" => {
-            let names =
-                hostlist::split_outside_brackets(&name).flat_map(hostlist::expand).flatten();
-            names.map(|name| format!("{section}/{name}")).collect()
-        }
-        _ => vec![format!("{section}/{}", escape(&name))],
-    };
-    Some(names.into_iter().flat_map(paths).collect())
-}
-
-/// Whether a change takes something away. One change has all permits of a holder.
-fn is_removal(change: &Value) -> bool {
-    let permits = |key| {
-        BTreeSet::from_iter(change[key].as_array().into_iter().flatten().map(Value::to_string))
-    };
-    change["op"] == "remove"
-        || change["path"].as_str().is_some_and(|it| covers("permits", it))
-            && !permits("old").is_subset(&permits("value"))
-}
-
 /// Whether a definition of this name was applied. Other tools' files have a `name` too.
 fn has_definition(session: &mut CliSession, name: &str) -> Result<bool, CliError> {
     match session.client()?.config_get::<Value>("definitions") {
@@ -92,49 +58,60 @@ fn has_definition(session: &mut CliSession, name: &str) -> Result<bool, CliError
 }
 
 impl UnreadFile {
-    /// Returns `None` unless the file has only a definition's sections.
+    /// Returns `None` unless the file has only a definition's keys.
     pub fn new(path: PathBuf, node: &Node) -> Option<UnreadFile> {
-        let Content::Map(sections) = &node.content else { return None };
-        let mut entries = Vec::new();
-        for (name, node) in sections {
-            let section = KEYS.split(' ').find(|key| *key == name.text)?;
-            entries.extend(entry_paths(section, &node.content)?);
+        let Content::Map(members) = &node.content else { return None };
+        let mut file = UnreadFile { path, has_entries: false, labels: [None, None] };
+        for (key, node) in members {
+            if let Some(place) = LABELS.iter().position(|it| *it == key.text) {
+                file.labels[place] = Some(node.to_value().ok()?.as_str()?.to_owned());
+                continue;
+            }
+            SECTIONS.split(' ').find(|it| *it == key.text)?;
+            file.has_entries |= match &node.content {
+                Content::Scalar { .. } => false,
+                Content::List(permits) if key.text == "permits" => !permits.is_empty(),
+                Content::Map(entries) => !entries.is_empty(),
+                _ => return None,
+            };
         }
-        let name = sections.iter().find(|(key, _)| key.text == "name");
-        let name = name.and_then(|(_, node)| Some(node.to_value().ok()?.as_str()?.to_owned()));
-        (!sections.is_empty()).then_some(UnreadFile { path, entries, name })
+        Some(file)
     }
 
-    pub fn warning(&self) -> String {
-        format!(
-            "{}: it is not read; if it is a part of the definition, {REMEDY}",
-            self.path.display()
-        )
+    fn is_of_another(&self, definition: &Value) -> bool {
+        LABELS.iter().zip(&self.labels).any(|(key, label)| {
+            definition[key].as_str().zip(label.as_deref()).is_some_and(|(own, its)| own != its)
+        })
     }
+}
 
-    /// `is_listed` tells whether a file that was read has an entry too.
-    pub fn check_not_pruned(
-        &self,
-        session: &mut CliSession,
-        changes: &Value,
-        is_listed: impl Fn(&str) -> bool,
-    ) -> Result<(), CliError> {
-        let removals = changes.as_array().into_iter().flatten().filter(|it| is_removal(it));
-        let removed = Vec::from_iter(removals.filter_map(|change| change["path"].as_str()));
-        if let Some((first, name)) = removed.first().zip(self.name.as_ref())
-            && !is_listed("name")
-            && has_definition(session, name)?
-        {
-            let file = self.path.display();
-            let why =
-                format!("{file}: it is not read, and without its `name` {first} would be pruned");
-            return Err(CliError::usage_with_hint(why, REMEDY));
-        }
-        let is_pruned = |entry: &&String| {
-            !is_listed(entry) && removed.iter().any(|at| covers(at, entry) || covers(entry, at))
+/// Refuses a file that may belong to `definition`. A directory with another `name` or `cluster` has
+/// a definition of its own.
+pub(super) fn refuse(
+    session: &mut CliSession,
+    files: &[UnreadFile],
+    (definition, sources): (&Value, &[PathBuf]),
+) -> Result<(), CliError> {
+    let foreign = files.iter().filter(|file| file.is_of_another(definition)).map(|file| {
+        let is_own = |parent: &&Path| sources.iter().any(|it| it == parent);
+        file.path.parent().filter(|it| !is_own(it)).unwrap_or(&file.path)
+    });
+    let foreign = Vec::from_iter(foreign);
+    for file in files.iter().filter(|file| !foreign.iter().any(|it| file.path.starts_with(it))) {
+        let lost_name = match &file.labels {
+            [_, Some(name)] if definition["name"].is_null() => has_definition(session, name)?,
+            _ => false,
         };
-        let Some(entry) = self.entries.iter().find(is_pruned) else { return Ok(()) };
-        let why = format!("{}: it is not read, so {entry} would be pruned", self.path.display());
-        Err(CliError::usage_with_hint(why, REMEDY))
+        if file.has_entries || lost_name {
+            return Err(CliError::usage_with_hint(
+                format!(
+                    "{}: it looks like a part of the definition, but is not read",
+                    file.path.display()
+                ),
+                "give its path too, or move it beside the others as *.yaml. If it is no part, give \
+                 the files in place of their directory",
+            ));
+        }
     }
+    Ok(())
 }
