@@ -21,13 +21,24 @@ pub fn render_config_diff(diff: &Value, screen: &OutputSettings) -> String {
     };
     let mut text = String::new();
     for change in changes {
-        if screen.terminal && is_long(change) {
-            text.push_str(&render_by_line(change, screen));
-        } else {
-            let _ = writeln!(text, "{}", render_change(change, screen));
-        }
+        let lines = match screen.terminal && is_long(change) {
+            true => render_by_line(change, screen),
+            false => render_change(change, screen),
+        };
+        let (first, rest) = lines.split_once('\n').unwrap_or((&lines, ""));
+        let _ = write!(text, "{first}{}\n{rest}", render_author(&change["set_by"], screen));
     }
     text
+}
+
+/// Who has set the replaced value by hand.
+fn render_author(set_by: &Value, screen: &OutputSettings) -> String {
+    let Some((user, job)) = set_by["user"].as_str().zip(set_by["job"].as_str()) else {
+        return String::new();
+    };
+    let reason = set_by["reason"].as_str().map(|it| format!(": {it}")).unwrap_or_default();
+    let note = format!("  # set by {user} in job {job}{reason}");
+    screen.dim(&screen.escape_to_single_line(&note))
 }
 
 /// Renders a job's output, if it is or has a diff that cannot be read in any other form.

@@ -106,8 +106,8 @@ fn config_log(run: &Run, history: &dyn JobHistoryReader) -> Result<Value, JobErr
         ConfigLogSinceParam::Revision(first) => query.first_revision = first,
         ConfigLogSinceParam::Time(first) => query.since = Some(first),
     }
-    let is_holder =
-        permitted_paths(run, "config_log").is_some() && !run.caller_job_visibility().sees_all;
+    let viewer = run.caller_job_visibility();
+    let is_holder = permitted_paths(run, "config_log").is_some() && !viewer.sees_all;
     let redactor = Redactor::new(run);
     let summarize = match (args.details, args.values) {
         (true, _) => crate::shared::job_summary::describe_changes,
@@ -119,8 +119,13 @@ fn config_log(run: &Run, history: &dyn JobHistoryReader) -> Result<Value, JobErr
     let coverage = history.scan_config_changes(&query, &mut |found| {
         let record = tiebeam_proto::whole_floats::parse_record(found.canonical);
         let record = record.filter(|record| lists_bookkeeping || !is_bookkeeping_job(record));
-        let visible = |record| {
-            if is_holder { redactor.restrict_to_path(record, &path) } else { Some(record) }
+        let visible = |record: JobRecord| {
+            if !is_holder {
+                return Some(record);
+            }
+            let known_reason = record.reason.clone().filter(|_| viewer.can_see(&record));
+            let part = redactor.restrict_to_path(record, &path)?;
+            Some(JobRecord { reason: known_reason.or(part.reason.clone()), ..part })
         };
         if let Some(record) = record.and_then(visible) {
             let revision = record.result.result_revision.unwrap_or(0);

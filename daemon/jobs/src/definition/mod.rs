@@ -8,6 +8,7 @@ mod devices;
 mod document;
 mod entries;
 mod export;
+mod hand_edits;
 mod ownership;
 mod permits;
 mod prune;
@@ -88,7 +89,8 @@ pub(crate) static DIFF: Job = Job {
         name: "cluster_diff",
         summary: "Compare a definition with the cluster",
         description: "Returns `{changes}`: the diff that `cluster_apply` would make. It fails \
-            where that job would fail, but shows a missing secret as a change. If a rollout would \
+            where that job would fail, but shows a missing secret as a change. A value that was \
+            set by hand has `set_by: {user, job, reason}`. If a rollout would \
             fail, it warns and adds `failing_templates`. A permit allows it \
             only without `secrets`.",
         scope: Some(|state, caller, params| {
@@ -189,6 +191,7 @@ async fn cluster_diff(run: Run) -> Result<Value, JobError> {
         crate::shared::sign_on::check_mapped_groups_stay(&draft)?;
     }
     let mut output = json!({"changes": output["changes"]});
+    hand_edits::add_authors(&run, definition.name, &mut output["changes"])?;
     // A template may read other paths too, so a team learns nothing of it.
     if role == Role::Administrator {
         let sight = if permit.is_none() { Sight::All } else { Sight::NoSecrets };
