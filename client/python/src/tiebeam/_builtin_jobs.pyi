@@ -225,9 +225,9 @@ class BuiltInJobs(Generic[R]):
     ) -> R:
         """
         Compare a definition with the cluster. Returns `{changes}`: the diff that `cluster_apply`
-        would make. It fails where that job would fail, but shows a missing secret as a change. If a
-        rollout would fail, it warns and adds `failing_templates`. A permit allows it only without
-        `secrets`.
+        would make. It fails where that job would fail, but shows a missing secret as a change. A
+        value that was set by hand has `set_by: {user, job, reason}`. If a rollout would fail, it
+        warns and adds `failing_templates`. A permit allows it only without `secrets`.
 
         Args:
             definition: a map of sections, as cluster_export returns it
@@ -252,6 +252,7 @@ class BuiltInJobs(Generic[R]):
         self, *,
         name: str,
         paths: Sequence[Any] | None = ...,
+        only: bool | None = ...,
         jobs: Sequence[Any] | None = ...,
         for_s: int | str | None = ...,
         until: str | None = ...,
@@ -260,14 +261,18 @@ class BuiltInJobs(Generic[R]):
     ) -> R:
         """
         Freeze paths or jobs for a time. A job that begins during the freeze is declined if it is in
-        `jobs`, or changes a value in `paths`. Undo, rollback and revert always pass. This job needs
-        a reason, which everybody can read. A freeze of this name that has not ended keeps each
-        field that you do not give, and null resets one. The job waits for changes of `paths` that
-        are under way, and returns `{name, from, until}`.
+        `jobs`, or changes a value in `paths`. The freeze also covers what a template reads with
+        those paths in the same `app/NAME`. Undo, rollback and revert pass, unless they bring back
+        what was taken back before the freeze. This job needs a reason, which everybody can read. A
+        freeze of this name that has not ended keeps each field that you do not give, and null
+        resets one. The job waits for changes of `paths` that are under way, and returns `{name,
+        from, until, paths}`.
 
         Args:
             name: the freeze's name
             paths: the frozen paths, in app or templates
+            only: do not add the paths that templates read with `paths`, such as a service's
+                defaults
             jobs: the frozen jobs: those of plug-ins, and those that act on databases, devices,
                 files or nodes
             for_s: the seconds for which the freeze lasts, at most 90 days
@@ -471,18 +476,25 @@ class BuiltInJobs(Generic[R]):
         revision: int | str | None = ...,
         reveal: bool | None = ...,
         depth: int | str | None = ...,
+        paths: Sequence[Any] | None = ...,
+        origin: bool | None = ...,
     ) -> R:
         """
         Show the configuration or a part of it. Returns the value at `path`, or the whole
         configuration, as it is now or as it was at `revision`. A secret appears as `{"secret":
         "sha256:…"}`. This is a salted hash that changes when the secret changes and reveals nothing
-        else. Password hashes are not in the configuration.
+        else. Password hashes are not in the configuration. Each of `paths` may have its own permit,
+        so no team shares such a job.
 
         Args:
             path: the path to show, such as app/web (default: everything)
             revision: a revision that is still kept (default: the newest)
             reveal: return the secrets below `app` in clear; only job_exec does so (default: false)
             depth: return the maps this many levels below `path` empty (default: return everything)
+            paths: several paths to merge, in place of `path`: a later one wins, and null removes a
+                key
+            origin: with `paths`: return `[{key, value, from}]`, which has each value's path
+                (default: false)
         """
     def config_log(
         self, *,
@@ -559,6 +571,44 @@ class BuiltInJobs(Generic[R]):
             from_: the path to rename, below `app`
             to: its new path, which must not exist yet
         """
+    def config_promote(
+        self, *,
+        revision: int | str,
+        from_: str,
+        to: str,
+        skip_secrets: bool | None = ...,
+        force: bool | None = ...,
+        secrets: Sequence[Any] | None = ...,
+        plain: Sequence[Any] | None = ...,
+        recheck: bool | None = ...,
+        job_id: str | None = ...,
+        set: Sequence[Any] | None = ...,
+        delete: Sequence[Any] | None = ...,
+    ) -> R:
+        """
+        Make a change again at another path, as from staging in production. Changes in `to` only
+        what `revision` has changed in `from`. A move renames the target's own value, and no secret
+        is copied. The job is declined if the source no longer has the change, or if it would
+        replace a list or a renamed value of the target's own. Any permits must allow `config_get`
+        and `config_log` for `from`. The target is judged as by `config_change`. Returns the diff.
+
+        Args:
+            revision: the revision whose change is made again, as listed by config_log
+            from_: the path within which that whole change lies, such as app/chat/staging
+            to: the path that gets the same change; it must exist
+            skip_secrets: leave out the change's secrets, and promote the rest (default: false)
+            force: also write a value that the source no longer has, and replace the target's own
+                list or renamed value (default: false)
+            secrets: the paths among these values that are secrets; they are encrypted, now and from
+                now on
+            plain: the paths among these values that only look like secrets; they are stored in
+                clear, now and from now on
+            recheck: refuse a new likely secret also at a path that an earlier call has named in
+                `plain`
+            job_id: the job that made `revision`; the master fills this in
+            set: the paths of the target that may get a value; the master fills this in
+            delete: the paths of the target that may be deleted; the master fills this in
+        """
     def config_revert(
         self, *,
         job_id: str,
@@ -577,22 +627,24 @@ class BuiltInJobs(Generic[R]):
         revision: int | str,
         path: str | None = ...,
         secrets: bool | None = ...,
+        strict: bool | None = ...,
     ) -> R:
         """
         Create a new revision with the content of an old one. Restores the configuration, or only
         `path`, to its state at `revision`. The revisions in between stay in the history. Below
         `app` it restores every value and secret, or changes nothing. Marks of secrets stay.
         Passwords, keys, tokens and login rights of users that were removed are never restored, so a
-        restored user cannot log in until you run `user_modify` and `user_passwd`. Nodes, devices
-        and the cluster's identity are not changed. A section is restored only if the caller may use
-        that section's jobs. The warnings list what was left out. Use `dry_run` to see the diff
-        first. Returns the diff.
+        restored user cannot log in until you run `user_modify` and `user_passwd`. Nodes, devices,
+        permits and the cluster's identity are not changed. A section is restored only if the caller
+        may use that section's jobs. The warnings list what was left out. Use `dry_run` to see the
+        diff first. Returns the diff.
 
         Args:
             revision: the revision to restore, as listed by config_log
             path: restore only this path, such as app/web, users/alice or settings
             secrets: whether the old secrets below `app` return too; they are kept for 30 days
                 (default: true)
+            strict: decline the job and change nothing if an item would be left out (default: false)
         """
     def config_schema_set(
         self, *,
@@ -663,8 +715,9 @@ class BuiltInJobs(Generic[R]):
         """
         Undo one revision and keep later changes. Restores each path that the revision changed to
         its previous value. If one of those paths has changed again since, the job ends in
-        `conflict` and changes nothing. It restores templates, and what `config_rollback` restores.
-        The warnings list all other items, and it fails if it can restore nothing. Nodes and the
+        `conflict` and changes nothing. It restores templates, what `config_rollback` restores, and
+        the permits that a definition has issued or revoked. Permits take an administrator. The
+        warnings list all other items, and it fails if it can restore nothing. Nodes and the
         cluster's identity are not changed. Use `dry_run` to see the diff first. Returns the diff.
 
         Args:
@@ -1184,6 +1237,7 @@ class BuiltInJobs(Generic[R]):
         backup_id: str | None = ...,
         time: str | None = ...,
         from_: str | None = ...,
+        archive_of: str | None = ...,
         restore_type: str | None = ...,
         force: bool | None = ...,
         timeout: int | str | None = ...,
@@ -1199,6 +1253,8 @@ class BuiltInJobs(Generic[R]):
             backup_id: an id from db_backup_list
             time: a time with its zone, such as 2026-11-21T14:01:59+01:00, or latest
             from_: with `time`: the database whose backups are used (default: db_name)
+            archive_of: with `time`: an id from db_backup_list; only the archive of that backup is
+                used
             restore_type: ConfD's types all do the same
             force: also if db_stop could not reach every instance, if `latest` lacks the newest
                 commits, or if the database is held and no instance has data (default: false)
