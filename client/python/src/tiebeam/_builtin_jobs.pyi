@@ -589,8 +589,9 @@ class BuiltInJobs(Generic[R]):
         Make a change again at another path, as from staging in production. Changes in `to` only
         what `revision` has changed in `from`. A move renames the target's own value, and no secret
         is copied. The job is declined if the source no longer has the change, or if it would
-        replace a list or a renamed value of the target's own. Any permits must allow `config_get`
-        and `config_log` for `from`. The target is judged as by `config_change`. Returns the diff.
+        replace a list, map or renamed value of the target's own. Any permits must allow
+        `config_get` and `config_log` for `from`. The target is judged as by `config_change`.
+        Returns the diff.
 
         Args:
             revision: the revision whose change is made again, as listed by config_log
@@ -598,7 +599,7 @@ class BuiltInJobs(Generic[R]):
             to: the path that gets the same change; it must exist
             skip_secrets: leave out the change's secrets, and promote the rest (default: false)
             force: also write a value that the source no longer has, and replace the target's own
-                list or renamed value (default: false)
+                list, map or renamed value (default: false)
             secrets: the paths among these values that are secrets; they are encrypted, now and from
                 now on
             plain: the paths among these values that only look like secrets; they are stored in

@@ -4,7 +4,7 @@
 //! record's team follow from the parameters, as they do for `config_change`.
 
 use super::config_get::path_at_revision;
-use super::promotion::{Edit, SourceChange};
+use super::promotion::{Edit, SourceChange, settle_renames};
 use super::{config_delete, config_move};
 use crate::framework::error::list_some;
 use crate::framework::params::{Strings, params};
@@ -33,8 +33,8 @@ params! { struct Args<'a> {
     to: ConfigPath = mandatory(Path);
     /// leave out the change's secrets, and promote the rest (default: false)
     skip_secrets: bool = optional(Bool);
-    /// also write a value that the source no longer has, and replace the target's own list or
-    /// renamed value (default: false)
+    /// also write a value that the source no longer has, and replace the target's own list, map
+    /// or renamed value (default: false)
     force: bool = optional(Bool);
     secrets: Strings<'a> = secret_answers::Args::secrets;
     plain: Strings<'a> = secret_answers::Args::plain;
@@ -66,9 +66,9 @@ pub(crate) static JOB: Job = Job {
         summary: "Make a change again at another path, as from staging in production",
         description: "Changes in `to` only what `revision` has changed in `from`. A move renames \
             the target's own value, and no secret is copied. The job is declined if the source no \
-            longer has the change, or if it would replace a list or a renamed value of the \
-            target's own. Any permits must allow `config_get` and `config_log` for `from`. The \
-            target is judged as by `config_change`. Returns the diff.",
+            longer has the change, or if it would replace a list, map or renamed value of \
+            the target's own. Any permits must allow `config_get` and `config_log` for `from`. \
+            The target is judged as by `config_change`. Returns the diff.",
         params: Args::PARAMS,
         examples: &[r#"{"revision": 17, "from": "app/web/staging", "to": "app/web/prod"}"#],
         locks,
@@ -223,8 +223,12 @@ fn promote_values(run: &Run, source: &SourceChange, args: &Args<'_>) -> Result<(
     if !args.force {
         let before = || path_at_revision(run, &args.from, Some(args.revision - 1));
         source.check_edits_hold(run, &edits, before)?;
+        settle_renames(run, &mut edits)?;
     }
     edits.retain(|edit| !edit.is_done() || edit.new.is_some());
+    if edits.is_empty() {
+        return Ok(());
+    }
     let access = access_of(&edits);
     check_target_rights(run, &access)?;
     access.delete.iter().try_for_each(|path| config_delete::delete(run, path))?;

@@ -12,6 +12,8 @@ use tiebeam_proto::layers::{differences, list_name, members};
 use tiebeam_proto::record::{JobRecord, has_hidden_secret};
 use tiebeam_proto::whole_floats::are_equivalent;
 
+const STAGES_MAX: u8 = 16;
+
 /// The old and the new value of each path.
 type Leaves = BTreeMap<ConfigPath, [Option<Value>; 2]>;
 
@@ -60,15 +62,24 @@ fn changed_leaves(record: &JobRecord) -> Leaves {
     leaves
 }
 
-/// The paths of a move that stays within `from`.
-fn moved_paths(record: &JobRecord, from: &ConfigPath) -> Option<Leaves> {
-    let path = |name: &str| {
-        let text = record.parameters.get(name)?.as_str()?;
-        ConfigPath::parse(text).ok().filter(|at| from.covers(at))
-    };
-    let value = || Some(Value::Null);
-    let leaves = [(path("from")?, [value(), None]), (path("to")?, [None, value()])];
-    (&*record.name == "config_move").then(|| leaves.into())
+fn rebase(path: &ConfigPath, from: &ConfigPath, to: &ConfigPath) -> ConfigPath {
+    path.segments().skip(from.depth()).fold(to.clone(), |at, key| at.child(&key))
+}
+
+/// The two paths of a move, also of one that was promoted through `stages` environments.
+fn moved_paths(run: &Run, record: &JobRecord, stages: u8) -> Option<[ConfigPath; 2]> {
+    let path = |name: &str| ConfigPath::parse(record.parameters.get(name)?.as_str()?).ok();
+    let (from, to) = (path("from")?, path("to")?);
+    match &*record.name {
+        "config_move" => Some([from, to]),
+        "config_promote" => {
+            let revision = record.parameters.get("revision")?.as_u64()?;
+            let source = run.history().record_of_revision(revision).ok()??;
+            let ends = moved_paths(run, &source, stages.checked_sub(1)?)?;
+            ends.iter().all(|at| from.covers(at)).then(|| ends.map(|at| rebase(&at, &from, &to)))
+        }
+        _ => None,
+    }
 }
 
 /// The items of the list to which a key such as `hosts[0]` belongs. `None` for any other key.
@@ -120,13 +131,16 @@ impl SourceChange {
         if leaves.is_empty() {
             return Err(JobError::Declined(nothing()));
         }
-        let moved = moved_paths(&record, &from);
+        let moved = moved_paths(run, &record, STAGES_MAX);
+        let moved = moved.filter(|ends| ends.iter().all(|at| from.covers(at))).map(|[old, new]| {
+            Leaves::from([(old, [Some(Value::Null), None]), (new, [None, Some(Value::Null)])])
+        });
         let (job, is_move) = (record.job.clone(), moved.is_some());
         Ok(SourceChange { job, is_move, revision, from, to, leaves: moved.unwrap_or(leaves) })
     }
 
     fn target_of(&self, source: &ConfigPath) -> ConfigPath {
-        source.segments().skip(self.from.depth()).fold(self.to.clone(), |at, key| at.child(&key))
+        rebase(source, &self.from, &self.to)
     }
 
     /// The paths that may get a value, and those that may be deleted.
@@ -185,14 +199,22 @@ impl SourceChange {
         before: impl Fn() -> Result<ConfigTree, JobError>,
     ) -> Result<(), JobError> {
         let (config, before) = (run.config(), std::cell::LazyCell::new(before));
-        let due = Vec::from_iter(edits.iter().filter(|edit| !edit.is_done()));
         let mut lists = BTreeSet::new();
-        for edit in &due {
+        for edit in edits.iter().filter(|edit| !edit.is_done()) {
             let now = run.get_config(edit.source);
             let is_filled_map = edit.new.and_then(members).is_some_and(|it| it.is_empty())
                 && now.as_ref().and_then(members).is_some();
             if !is_filled_map && !are_equivalent(now.as_ref(), edit.new) {
                 return Err(self.changed_again(run, edit.source));
+            }
+            if edit.present.as_ref().and_then(members).is_some_and(|it| !it.is_empty())
+                && edit.has_own_value()
+            {
+                return Err(decline(&format!(
+                    "{} is a map with keys of its own, which it would lose. Change it with \
+                     `tiebeam config set`",
+                    edit.target
+                )));
             }
             let is_list =
                 [edit.old, edit.present.as_ref()].iter().flatten().any(|it| it.is_array());
@@ -214,20 +236,41 @@ impl SourceChange {
                 )));
             }
         }
-        check_no_rename(&due)
+        Ok(())
     }
 }
 
 /// A value that has left one key and come to another may have been renamed in a file or an editor.
-fn check_no_rename(edits: &[&Edit<'_>]) -> Result<(), JobError> {
-    let added = edits.iter().filter(|edit| edit.old.is_none());
-    let added = BTreeMap::from_iter(added.filter_map(|it| Some((canonical::to_vec(it.new?), it))));
-    let mut removed = edits.iter().filter(|edit| edit.new.is_none() && edit.has_own_value());
-    match removed.find_map(|it| Some((&it.target, added.get(&canonical::to_vec(it.old?))?))) {
-        None => Ok(()),
-        Some((old, Edit { target: new, .. })) => Err(decline(&format!(
-            "the change looks like a rename, and {new} would get the source's value in place of \
-             that at {old}. Run `tiebeam config move {old} {new}`"
-        ))),
+/// The target must not get that value unless it had it too. If it has only the new key already,
+/// that keeps its value.
+pub(super) fn settle_renames(run: &Run, edits: &mut Vec<Edit<'_>>) -> Result<(), JobError> {
+    let removed = edits.iter().filter(|edit| edit.new.is_none());
+    let mut by_value = BTreeMap::<_, Vec<&Edit<'_>>>::new();
+    for (old, edit) in removed.filter_map(|it| Some((it.old?, it))) {
+        by_value.entry(canonical::to_vec(old)).or_default().push(edit);
     }
+    let mut kept = BTreeSet::new();
+    for added in edits.iter().filter(|edit| edit.old.is_none() && !edit.is_done()) {
+        let sources = added.new.and_then(|it| by_value.get(&canonical::to_vec(it)));
+        let Some(removed) = sources.into_iter().flatten().find(|it| it.has_own_value()) else {
+            continue;
+        };
+        let (old, new) = (&removed.target, &added.target);
+        let way_out = match (&removed.present, &added.present) {
+            (None, Some(_)) => {
+                run.warn(format!("{new} keeps its value, because the change has renamed that key"));
+                kept.insert(new.clone());
+                continue;
+            }
+            (Some(_), None) => format!("Run `tiebeam config move {old} {new}`"),
+            (Some(_), Some(_)) => format!("Delete {old}"),
+            (None, None) => format!("Set {new} to the value that it should have"),
+        };
+        return Err(decline(&format!(
+            "the change looks like a rename, and {new} would get the source's own value. \
+             {way_out}, and promote again"
+        )));
+    }
+    edits.retain(|edit| !kept.contains(&edit.target));
+    Ok(())
 }

@@ -43,6 +43,10 @@ fn the_first_change_of_each_row_is_promoted_or_its_obstacle_is_named() {
         (&db2, db7.clone(), vec![moving("a", "b"), moving("b", "a")], Err("changed again")),
         (&db2, db7.clone(), vec![moving("a", "b"), set("b", json!(1))], Ok(json!({"b": "db7"}))),
         (&db2, db7.clone(), vec![rename.clone()], Err("config move app/p/a app/p/b")),
+        (&db2, json!({}), vec![rename.clone()], Err("Set app/p/b")),
+        (&db2, json!({"b": "db7"}), vec![rename.clone()], Ok(json!({"b": "db7"}))),
+        (&db2, json!({"a": {"own": 1}}), vec![set("a", json!({"n": 1}))], Err("keys of its own")),
+        (&db2, json!({"b": {"own": 1}}), vec![set("b", json!(false))], Err("keys of its own")),
         (&db2, db2.clone(), vec![rename], Ok(json!({"b": "db2"}))),
         (&db2, db7.clone(), vec![set("a", json!(9)), set("a", json!("db2"))], Err("app/s/a")),
         (&db2, db7.clone(), vec![set("a", json!(9)), set("b", json!(1))], Ok(json!({"a": 9}))),
@@ -67,6 +71,18 @@ fn the_first_change_of_each_row_is_promoted_or_its_obstacle_is_named() {
         assert!(expected.as_ref().err().is_none_or(|it| text.contains(it)), "{about}: {text}");
         assert_eq!(real.cluster.value("app/p"), Some(expected.unwrap_or(prod)), "{about}");
     }
+}
+
+#[test]
+fn a_promoted_move_is_a_move_at_the_next_stage() {
+    let mut real = environments(&json!({"a": "db2"}), &json!({"a": "db7"}));
+    real.run_ok("config_set", json!({"path": "app/dev/a", "value": "db1"}));
+    let moved = real.run_ok("config_move", json!({"from": "app/dev/a", "to": "app/dev/b"}));
+    let params =
+        json!({"revision": moved.result.result_revision, "from": "app/dev", "to": "app/s"});
+    let promoted = real.run_ok("config_promote", params);
+    promote(&mut real, promoted.result.result_revision, false);
+    assert_eq!(real.cluster.value("app/p"), Some(json!({"b": "db7"})));
 }
 
 #[test]
@@ -135,6 +151,9 @@ fn run_case(case: u64) -> (u64, u64) {
                 continue;
             }
             assert_eq!([new.get(key), source.get(key)], [Some(value); 2], "{about}");
+            let mut left = old.iter().filter(|(at, it)| !new.contains_key(*at) && *it == value);
+            let is_own = left.all(|(at, _)| had.get(at) == Some(value));
+            assert!(old.contains_key(key) || is_own, "{about}");
             let is_list = old.get(key).is_some_and(Value::is_array);
             assert!(!is_list || had.get(key) == old.get(key), "{about}");
         }

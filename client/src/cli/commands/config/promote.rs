@@ -29,7 +29,7 @@ pub struct Command {
     /// With `false`, leave out the change's secrets
     #[arg(long, value_name = "BOOL", require_equals = true, value_parser = ["false"])]
     secrets: Option<String>,
-    /// Also write a value that --from no longer has, and replace a list or renamed value of --to
+    /// Also write a value that --from no longer has, and replace what --to has of its own
     #[arg(long)]
     force: bool,
     #[command(flatten)]
