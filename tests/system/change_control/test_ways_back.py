@@ -89,6 +89,27 @@ def test_a_freeze_keeps_out_what_was_taken_back_before_it(cluster, way):
     assert team.stored() == {"pool": 1, "port": 1}
 
 
+def test_later_changes_hide_no_undo_from_a_freeze(cluster):
+    team = Team(cluster)
+    team.dana.config_set(f"{team.path}/port", 1)
+    bad = team.dana.config_set(f"{team.path}/pool", 999)
+    team.dana.run("config_undo", revision=bad.revision).check()
+    team.dana.config_set(team.path, {"port": 2, "pool": 2})
+    freeze(cluster, team.name, paths=[team.path])
+    assert cluster.exec("config_rollback", revision=bad.revision, path=team.path).name == "DECLINED"
+
+
+def test_a_second_try_of_a_change_is_taken_back_during_a_freeze(cluster):
+    team = Team(cluster)
+    team.dana.config_set(f"{team.path}/pool", 1)
+    last = team.dana.config_set(f"{team.path}/pool", 999)
+    for _ in range(2):
+        last = team.dana.run("config_undo", revision=last.revision).check()
+    freeze(cluster, team.name, paths=[team.path])
+    team.dana.run("config_undo", revision=last.revision).check()
+    assert team.stored() == {"pool": 1}
+
+
 def test_a_freeze_covers_the_defaults_that_a_server_reads(cluster):
     chat, far = Layers(cluster), Layers(cluster)
     cluster.output("permit_issue", to=chat.name, may=["config_get"], paths=[far.base])

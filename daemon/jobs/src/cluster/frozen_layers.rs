@@ -19,22 +19,34 @@ fn is_run_of_older_schedule(run: &Run) -> bool {
     })
 }
 
-/// What is read together with a frozen path: within the same `app/NAME`, and elsewhere.
+/// What is read together with a frozen path: the same keys of the other layers in its `app/NAME`,
+/// and the paths whose use is unknown.
 fn siblings(frozen: &[ConfigPath], readers: &BTreeSet<Vec<String>>) -> [BTreeSet<ConfigPath>; 2] {
     let overlaps = |one: &ConfigPath, other: &ConfigPath| one.covers(other) || other.covers(one);
-    let service = |at: &ConfigPath| Vec::from_iter(at.segments().take(2).map(String::from));
     let [mut near, mut far] = [BTreeSet::new(), BTreeSet::new()];
-    for reads in readers {
-        let reads = Vec::from_iter(reads.iter().filter_map(|it| ConfigPath::parse(it).ok()));
-        let is_read = |at: &&ConfigPath| reads.iter().any(|it| at.covers(it));
-        let services = BTreeSet::from_iter(frozen.iter().filter(is_read).map(service));
-        let others = reads.iter().filter(|it| !frozen.iter().any(|at| overlaps(at, it)));
-        for other in others.filter(|it| it.section() == "app" && !services.is_empty()) {
-            let group = if services.contains(&service(other)) { &mut near } else { &mut far };
-            group.insert(other.clone());
+    for (reads, at) in readers.iter().flat_map(|reads| frozen.iter().map(move |at| (reads, at))) {
+        let reads = reads.iter().filter_map(|it| ConfigPath::parse(it).ok());
+        let (own, others): (Vec<_>, Vec<_>) =
+            reads.filter(|it| it.section() == "app").partition(|it| overlaps(it, at));
+        let Some(layer) = own.iter().min_by_key(|it| it.depth()) else { continue };
+        // Any part of a whole service may be a layer, and also another environment.
+        if layer.depth() <= 2 && !at.covers(layer) {
+            far.insert(layer.clone());
+        }
+        for other in others {
+            if other.segments().nth(1) == at.segments().nth(1) {
+                near.insert(
+                    at.segments().skip(layer.depth()).fold(other, |it, key| it.child(&key)),
+                );
+            } else {
+                far.insert(other);
+            }
         }
     }
-    [without_descendants(&near), without_descendants(&(&far - &near))]
+    let frozen = BTreeSet::from_iter(frozen.iter().cloned());
+    near.retain(|it| !it.is_within(&frozen));
+    far.retain(|it| !it.is_within(&frozen) && !it.is_within(&near));
+    [without_descendants(&near), without_descendants(&far)]
 }
 
 /// Adds the siblings to `paths`, up to `count_max` in all, and tells the caller.
@@ -78,13 +90,14 @@ mod tests {
 
     #[test]
     fn only_what_is_read_with_a_frozen_path_is_a_sibling() {
-        let frozen = [ConfigPath::from_unchecked("app/shop/prod")];
+        let frozen = ["app/shop/prod", "app/web/prod/db"].map(ConfigPath::from_unchecked);
         for (reads, near, far) in [
             ("app/shop/base app/shop/prod", "app/shop/base", ""),
             ("app/shop/base app/shop/prod/db app/mail nodes", "app/shop/base", "app/mail"),
             ("app/shop/base app/shop/staging", "", ""),
             ("app/shop/prod app/shop-old/base", "", "app/shop-old/base"),
-            ("app/shop app/mail", "", ""),
+            ("app/shop app/mail", "", "app/mail app/shop"),
+            ("app/web/base app/web/prod", "app/web/base/db", ""),
         ] {
             let readers = BTreeSet::from([Vec::from_iter(reads.split(' ').map(String::from))]);
             let found = siblings(&frozen, &readers)

@@ -2,19 +2,22 @@
 
 use crate::framework::environment::History;
 use serde_json::Value;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use tiebeam_core::freezes::{Freeze, WAYS_BACK};
 use tiebeam_core::job::declaration::Params;
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::path::overlap;
 use tiebeam_proto::record::{Change, JobRecord};
 
+/// Each takes a read of the history. A bad change is taken back soon after it.
+const REVISIONS_MAX: usize = 2000;
+
 fn revision_param(params: &Params) -> Option<u64> {
     params.get("revision").and_then(Value::as_u64)
 }
 
-/// The oldest revision that this job has taken back.
-fn first_taken_back(history: &dyn History, record: &JobRecord) -> Option<u64> {
+/// The oldest revision that this job has reversed.
+fn first_reversed(history: &dyn History, record: &JobRecord) -> Option<u64> {
     match &*record.name {
         "config_undo" => revision_param(&record.parameters),
         "config_rollback" => Some(revision_param(&record.parameters)? + 1),
@@ -26,6 +29,15 @@ fn first_taken_back(history: &dyn History, record: &JobRecord) -> Option<u64> {
         }
         _ => None,
     }
+}
+
+/// As [`first_reversed`], unless the job has reversed a way back, and so made a change again.
+fn first_taken_back(history: &dyn History, record: &JobRecord) -> Option<u64> {
+    let first = first_reversed(history, record)?;
+    let chain = std::iter::successors(Some(first), |revision| {
+        first_reversed(history, &*history.record_of_revision(*revision).ok()??)
+    });
+    (chain.take(REVISIONS_MAX).count() % 2 == 1).then_some(first)
 }
 
 /// Whether a call with this diff passes the freeze. It does not if it returns to a change that was
@@ -40,18 +52,19 @@ pub fn passes(
     let Some(revision) = revision_param(params).filter(|_| WAYS_BACK.contains(&job)) else {
         return WAYS_BACK.contains(&job);
     };
-    let (restored, reversed) = if job == "config_undo" {
-        (revision - 1, BTreeSet::from([revision]))
-    } else {
-        let frozen =
-            changes.iter().filter(|it| freeze.paths.iter().any(|at| overlap(at, &it.path)));
-        let last =
-            |it: &Change| state.config.revision_at_or_above(&ConfigPath::from_unchecked(&it.path));
-        (revision, frozen.map(last).collect())
+    let (restored, newest) = match job {
+        "config_undo" => (revision - 1, revision),
+        _ => (revision, state.revision),
     };
-    let mut records = reversed.into_iter().filter_map(|it| history.record_of_revision(it).ok()?);
+    let frozen = changes.iter().filter(|it| freeze.paths.iter().any(|at| overlap(at, &it.path)));
+    let frozen = BTreeMap::from_iter(frozen.map(|it| (ConfigPath::from_unchecked(&it.path), ())));
+    let is_frozen =
+        |it: &Change| ConfigPath::from_unchecked(&it.path).overlaps_in(&frozen).next().is_some();
+    let reversed = (restored + 1..=newest).take(REVISIONS_MAX);
+    let mut records = reversed.filter_map(|it| history.record_of_revision(it).ok()?);
     !records.any(|record| {
         record.stages.finished < Some(freeze.from)
             && first_taken_back(history, &record).is_some_and(|first| first <= restored)
+            && record.change.iter().any(is_frozen)
     })
 }
