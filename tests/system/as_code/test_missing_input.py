@@ -70,12 +70,12 @@ def test_an_unread_file_is_left_out_by_naming_the_others(pipeline):
     assert pipeline.export()["devices"] == {"n1": {}}
 
 
-def test_a_directory_with_another_name_has_a_definition_of_its_own(pipeline):
-    files = {"a.yaml": HEADS["named"], "lab/name.yaml": "name: lab", "lab/mail.yaml": MAIL}
-    pipeline.write(files | {"other.json": '{"name": "other", "devices": {"o": {}}}'})
+def test_only_a_file_with_another_name_is_passed_over(pipeline):
+    files = {"a.yaml": HEADS["named"], "teams/lab.yaml": "name: lab\ndevices: {o: {}}"}
+    pipeline.write(files)
     assert warnings(pipeline.apply()) == ""
-    pipeline.write(files | {"other.json": '{"name": "other"}', "teams/mail.yaml": MAIL})
-    assert "teams/mail.yaml" in pipeline.apply(status=2)
+    pipeline.write(files | {"teams/mail.yaml": MAIL})
+    assert "teams/mail.yaml" in pipeline.apply(None, "--prune", status=2)
 
 
 def test_other_files_are_skipped_in_silence(pipeline):

@@ -141,7 +141,7 @@ impl Definition {
                 unread.extend(UnreadFile::new(file, &node));
             }
         }
-        unread::refuse(session, &unread, (&joined.content, &sources.paths))?;
+        unread::refuse(session, &unread, &joined.content)?;
         Ok(joined)
     }
 

@@ -85,19 +85,13 @@ impl UnreadFile {
     }
 }
 
-/// Refuses a file that may belong to `definition`. A directory with another `name` or `cluster` has
-/// a definition of its own.
+/// Refuses a file that may belong to `definition`.
 pub(super) fn refuse(
     session: &mut CliSession,
     files: &[UnreadFile],
-    (definition, sources): (&Value, &[PathBuf]),
+    definition: &Value,
 ) -> Result<(), CliError> {
-    let foreign = files.iter().filter(|file| file.is_of_another(definition)).map(|file| {
-        let is_own = |parent: &&Path| sources.iter().any(|it| it == parent);
-        file.path.parent().filter(|it| !is_own(it)).unwrap_or(&file.path)
-    });
-    let foreign = Vec::from_iter(foreign);
-    for file in files.iter().filter(|file| !foreign.iter().any(|it| file.path.starts_with(it))) {
+    for file in files.iter().filter(|file| !file.is_of_another(definition)) {
         let lost_name = match &file.labels {
             [_, Some(name)] if definition["name"].is_null() => has_definition(session, name)?,
             _ => false,
