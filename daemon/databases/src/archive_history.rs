@@ -131,8 +131,11 @@ impl<'a> ArchiveHistory<'a> {
         inherited.retain(|_, backup| is_inherited(backup));
         let known = chain.iter().find(|it| lineage.is_last(it)).or(chain.first());
         let known = known.and_then(|it| it.incarnations[1]).unwrap_or(0);
-        let is_doubtful =
-            |it: &&Span<'_>| is_restored && !lineage.owns(it) && it.incarnations[0] > Some(known);
+        let is_doubtful = |it: &&Span<'_>| {
+            lineage.incarnation_us != Some(0)
+                && !lineage.owns(it)
+                && it.incarnations[0] > Some(known)
+        };
         let doubtful = chain.iter().filter(is_doubtful).map(|it| it.archive).collect();
         ArchiveHistory { backups, shared, inherited, doubtful }
     }

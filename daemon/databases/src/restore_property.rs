@@ -224,5 +224,7 @@ fn a_recovery_does_not_guess_between_an_idle_original_and_a_later_archive() {
             assert_eq!(history.rivals_of(history.choose(target).unwrap()).len(), count, "{known}");
         }
         assert!(history.rivals_of(&backups[0]).is_empty());
+        let of_stranger = ArchiveHistory::new(backups.iter(), &Lineage::default());
+        assert_eq!(of_stranger.rivals_of(&backups[1]).is_empty(), later_incarnation_us == 0);
     }
 }

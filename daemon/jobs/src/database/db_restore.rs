@@ -202,7 +202,8 @@ fn refuse_rivals(
     let described = Vec::from_iter(described).join(", and that of ");
     Err(JobError::Declined(format!(
         "a restored cluster has begun a later archive, in a drill or in a recovery. The archive of \
-         the backup {described}. Repeat the call with --archive-of and the id of the right one"
+         the backup {described}. Repeat the call with --archive-of and the id of the right one, or \
+         delete the other backups"
     )))
 }
 
