@@ -160,10 +160,11 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
     if args.strict && !left_out.is_empty() {
         return Err(JobError::Failed(format!("nothing was changed: {}", left_out.join("; "))));
     }
-    if permit_changes::take_back(&run, &permits).await? {
-        restore_owned_permits(&run, [&before, &after])?;
-    } else if run.config_changes().is_empty() {
+    if !permit_changes::take_back(&run, &permits).await? && run.config_changes().is_empty() {
         return Err(nothing_to_undo(&run, revision, &left_out));
+    }
+    if !permits.is_empty() {
+        restore_owned_permits(&run, [&before, &after])?;
     }
     take_back_plain(&run, &record)?;
     if record.change.iter().any(|change| change.path.starts_with(templates::SECTION)) {
