@@ -155,14 +155,14 @@ async fn serve_peer_connection(
 ) {
     let AcceptedPeerConnection { mut stream, link, purpose } = entered;
     let slot = link.acquire_connection_slot(purpose);
+    if let Err(error) = stream.get_mut().0.detach_from_runtime() {
+        tracing::warn!(%error, "a peer's connection cannot be moved to its thread");
+        return slot.close.cancel();
+    }
     match purpose {
         PeerConnectionPurpose::Stream => {
             if !link.outbox.is_open() {
                 link.redial.notify_one();
-            }
-            if let Err(error) = stream.get_mut().0.detach_from_runtime() {
-                tracing::warn!(%error, "a peer's stream cannot be moved to its thread");
-                return slot.close.cancel();
             }
             let streams = shared.streams.clone();
             streams.spawn(async move {
@@ -177,12 +177,17 @@ async fn serve_peer_connection(
             });
         }
         PeerConnectionPurpose::Requests => {
-            let ended = tokio::select! {
-                () = slot.close.cancelled() => Ok(()),
-                ended = request_transport::serve_peer_requests(&shared, &link, stream) => ended,
-            };
-            slot.close.cancel();
-            tracing::debug!(node = link.id.node, ?ended, "a peer's requests ended");
+            let requests = shared.requests.clone();
+            requests.spawn(async move {
+                let served = async {
+                    stream.get_mut().0.attach_to_runtime()?;
+                    let served = request_transport::serve_peer_requests(&shared, &link, stream);
+                    served.await.map_err(std::io::Error::other)
+                };
+                let ended = slot.close.run_until_cancelled(served).await;
+                slot.close.cancel();
+                tracing::debug!(node = link.id.node, ?ended, "a peer's requests ended");
+            });
         }
     }
 }

@@ -1,9 +1,10 @@
-//! The dedicated thread for frame streams, and a socket that can be moved to it.
+//! The dedicated threads for members' connections, and a socket that can be moved to one.
 //!
 //! Raft's frames must not wait behind client requests. A busy tokio worker polls its sockets and
 //! remote wakeups only occasionally, so streams get their own single-threaded runtime. Incoming
 //! connections are authenticated on the workers. An accepted stream's socket then moves to the
-//! thread.
+//! thread. Incoming connections for requests have a second one, because a member takes five
+//! silent seconds for a loss.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -13,14 +14,14 @@ use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Handle};
 use tokio_util::sync::CancellationToken;
 
-/// Starts the stream thread. Cancelling `stop` ends the thread and all its tasks.
+/// Starts such a thread. Cancelling `stop` ends the thread and all its tasks.
 ///
 /// # Errors
 /// The limit of threads or file descriptors is reached.
-pub fn spawn_stream_thread(stop: CancellationToken) -> io::Result<Handle> {
+pub fn spawn_thread(name: &str, stop: CancellationToken) -> io::Result<Handle> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let handle = runtime.handle().clone();
-    std::thread::Builder::new().name("peers".to_owned()).spawn(move || {
+    std::thread::Builder::new().name(name.to_owned()).spawn(move || {
         runtime.block_on(stop.cancelled());
         // Do not wait for a DNS lookup that may still be running.
         runtime.shutdown_background();

@@ -7,7 +7,8 @@
 //! (`request_transport`). Every node dials both kinds to every other member (`dial`), so each pair
 //! has two streams, ordered independently. `accept` serves incoming connections, `connection_state`
 //! holds the state of one peer, and `log_throttle` keeps repeated refusals from flooding the log.
-//! Streams run on a dedicated thread (`io_thread`), and everything else on the daemon's runtime.
+//! Streams and incoming connections run on dedicated threads (`io_thread`), and all else on the
+//! daemon's runtime.
 //!
 //! This module learns the membership only from its `PeerMembershipSource`, and treats payloads as
 //! opaque bytes. It reads neither State nor files, and never panics on a peer's input. The daemon
@@ -152,6 +153,8 @@ struct PeerConnectionManagerState {
     runtime: Handle,
     /// The runtime of the dedicated stream thread.
     streams: Handle,
+    /// The runtime of the thread that reads members' requests, and answers their pings.
+    requests: Handle,
     links: ArcSwap<HashMap<u64, Arc<PeerLink>>>,
     /// Held while `links` is replaced.
     refreshing: Mutex<()>,
@@ -182,9 +185,11 @@ impl PeerConnectionManager {
         stop: CancellationToken,
     ) -> Arc<PeerConnectionManager> {
         let runtime = Handle::current();
-        let streams = io_thread::spawn_stream_thread(stop.clone()).unwrap_or_else(|error| {
-            tracing::warn!(%error, "no thread for peers: their frames share the workers");
-            runtime.clone()
+        let [streams, requests] = ["peers", "peer-requests"].map(|name| {
+            io_thread::spawn_thread(name, stop.clone()).unwrap_or_else(|error| {
+                tracing::warn!(%error, name, "no thread for peers: they share the workers");
+                runtime.clone()
+            })
         });
         let peers = Arc::new(PeerConnectionManager(Arc::new(PeerConnectionManagerState {
             tls,
@@ -193,6 +198,7 @@ impl PeerConnectionManager {
             stop,
             runtime,
             streams,
+            requests,
             links: ArcSwap::from_pointee(HashMap::new()),
             refreshing: Mutex::new(()),
             refusals: LogThrottle::new(REFUSAL_EVERY),

@@ -195,6 +195,16 @@ async fn get_or_open_connection(
     Ok(sender)
 }
 
+/// Runs each request on the daemon's workers, however long that keeps one busy.
+#[derive(Clone)]
+struct Workers(tokio::runtime::Handle);
+
+impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for Workers {
+    fn execute(&self, request: F) {
+        self.0.spawn(request);
+    }
+}
+
 /// Serves the requests of a member until the connection ends.
 pub async fn serve_peer_requests<S>(
     shared: &PeerConnectionManagerState,
@@ -212,7 +222,7 @@ where
         let answer = service.on_request(from, request);
         async move { Ok::<_, Infallible>(answer.await) }
     });
-    hyper::server::conn::http2::Builder::new(TokioExecutor::new())
+    hyper::server::conn::http2::Builder::new(Workers(shared.runtime.clone()))
         .timer(TokioTimer::new())
         .keep_alive_interval(PING_EVERY)
         .keep_alive_timeout(PING_WAIT)

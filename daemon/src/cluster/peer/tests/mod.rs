@@ -163,6 +163,9 @@ impl PeerMessageHandler for RecordingPeerService {
             if request.uri().path() == "/never" {
                 std::future::pending::<()>().await;
             }
+            if request.uri().path() == "/busy" {
+                std::thread::sleep(wire_format::KEEPALIVE_EVERY * (wire_format::SILENT_MAX + 3));
+            }
             let path = request.uri().path().to_owned();
             let body = request.into_body().collect().await.expect("a body").to_bytes();
             http::Response::builder()

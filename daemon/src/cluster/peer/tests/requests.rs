@@ -53,6 +53,22 @@ async fn waiting_requests_do_not_block_other_requests() {
 }
 
 #[tokio::test]
+async fn a_request_that_keeps_all_workers_busy_gets_its_answer() {
+    let site = PeerTestCa::new();
+    let [first, second] = [1, 2].map(|node| site.new_member(node, 1));
+    let known = [first.peer_address(), second.peer_address()];
+    let one = RunningPeer::start(&site, first, &known).await;
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    let workers = builder.worker_threads(1).enable_all().build().expect("a runtime");
+    let two = workers.spawn(async move { RunningPeer::start(&site, second, &known).await });
+    let two = two.await.expect("a member");
+    let answer = one.peers.request(two.id, post("/busy", "a")).await.map(|it| it.status());
+    drop(two);
+    workers.shutdown_background();
+    assert_eq!(answer.expect("a response"), 200);
+}
+
+#[tokio::test]
 async fn requests_to_a_restarted_member_use_a_new_connection() {
     let site = PeerTestCa::new();
     let mut nodes = site.start_cluster(2).await;
