@@ -31,6 +31,7 @@ pub mod health;
 pub mod import;
 pub mod node_requests;
 pub mod node_suspension_and_reserves;
+mod parameter_text;
 pub mod problems;
 #[cfg(test)]
 mod restore_property;

@@ -125,35 +125,18 @@ pub fn is_reserved_parameter(name: &str, value: &str) -> bool {
     name != "search_path" && MANAGED.iter().any(matches)
 }
 
-/// Parses entries of the form `name=value` into a map that is keyed by the lowercase name. If there
-/// is only one entry, and each of its words looks like a parameter, that entry is split at
-/// whitespace.
+/// Parses entries of the form `name=value` into a map that is keyed by the lowercase name.
 ///
 /// # Errors
 /// An entry is malformed, repeated or managed by Tiebeam. The text names the entry.
 pub fn parse_parameters(
     entries: &[String],
 ) -> Result<BTreeMap<String, PostgresParameterValue>, String> {
-    let is_parameter = |word: &str| word.contains('=') || word.starts_with('-');
-    let entries: Vec<&str> = match entries {
-        [text] if text.split_whitespace().all(is_parameter) => text.split_whitespace().collect(),
-        _ => entries.iter().map(|entry| entry.trim()).collect(),
-    };
     let mut parameters = BTreeMap::new();
-    for (number, entry) in (1..).zip(entries) {
-        let had_dash = entry.starts_with('-');
-        let malformed = || format!("entry {number} is not of the form name=value");
-        // An Exasol-style parameter with a leading `-` may be a switch without a value.
-        let switch = had_dash.then_some((entry, ""));
-        let (name, value) = entry.split_once('=').or(switch).ok_or_else(malformed)?;
-        let name = name.trim().trim_start_matches('-').to_ascii_lowercase();
-        let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"_.".contains(&byte);
-        if !name.starts_with(char::is_alphabetic) || !name.bytes().all(is_name_byte) {
-            return Err(malformed());
-        }
-        let value = value.trim();
-        let unquoted = value.strip_prefix('\'').and_then(|rest| rest.strip_suffix('\''));
-        let value = accept_value(&name, unquoted.unwrap_or(value))?;
+    for (name, value) in crate::parameter_text::split(entries)? {
+        let had_dash = name.starts_with('-');
+        let name = name.trim_start_matches('-').to_ascii_lowercase();
+        let value = accept_value(&name, &value)?;
         if parameters.insert(name.clone(), PostgresParameterValue { value, had_dash }).is_some() {
             return Err(format!("{name} is given twice: keep one"));
         }
@@ -183,6 +166,10 @@ mod tests {
             (&["synchronous_commit=remote_apply"], "synchronous_commit=remote_apply;"),
             (&["ssl_min_protocol_version=TLSv1.3"], "ssl_min_protocol_version=TLSv1.3;"),
             (&["ssl_ciphers=HIGH:!aNULL"], "ssl_ciphers=HIGH:!aNULL;"),
+            (
+                &["shared_preload_libraries='pg_stat_statements, auto_explain' a.track=all"],
+                "a.track=all;shared_preload_libraries=pg_stat_statements, auto_explain;",
+            ),
             (&[""], ""),
         ] {
             assert_eq!(parse(entries).as_deref(), Ok(expected));
