@@ -119,7 +119,7 @@ def test_reveal_needs_its_right_and_is_recorded(cluster):
 
 def test_each_value_that_env_cannot_hold_is_named(cluster):
     path = new_path()
-    unfit = {"list": ["a"], "map": {"a": "b"}, "empty": {}, "a=b": "c", "EXPANDED": "it's $HOME"}
+    unfit = {"1st": "a", "ld": {"preload": "b"}, "EXPANDED": "it's $HOME"}
     cluster.client.config_set(path, unfit | {"fine": "$HOME", "fine_port": 80, "fine_flag": True})
     ended = export(cluster, path, "--format", "env", check=False)
     assert (ended.returncode, ended.stdout) == (1, "")

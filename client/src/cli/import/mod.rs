@@ -5,6 +5,7 @@ pub mod export;
 mod exports;
 mod properties;
 mod toml_file;
+pub mod variables;
 mod yaml_file;
 
 use serde_json::{Map, Value};

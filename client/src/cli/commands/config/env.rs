@@ -2,6 +2,7 @@
 
 use super::layers;
 use crate::cli::commands::render::{block_on, cache};
+use crate::cli::import::variables::{in_capitals, is_reserved};
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::session::CliSession;
@@ -63,11 +64,6 @@ fn refusal(message: String, hint: &str) -> CliError {
     CliError::Failed { message, hint: Some(hint.to_owned()) }
 }
 
-/// The variable's name for a key, without `--keep-case`.
-fn in_capitals(key: &str) -> String {
-    key.to_ascii_uppercase().replace(|it: char| !it.is_ascii_alphanumeric(), "_")
-}
-
 /// The variables of one path.
 #[derive(Default)]
 struct Collector {
@@ -95,7 +91,7 @@ impl Collector {
             Value::String(text) => text.clone(),
             other => other.to_string(),
         };
-        if name == "PATH" || name.starts_with("LD_") || name.starts_with("TIEBEAM_") {
+        if is_reserved(&name) {
             let message = format!("{path} would set {name}, which is reserved");
             return Err(refusal(message, "rename the key, or give a --prefix"));
         }

@@ -7,6 +7,7 @@ use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::session::CliSession;
 use serde_json::{Map, Value, json};
+use std::collections::BTreeSet;
 use tiebeam_proto::path::escape;
 use tiebeam_proto::record::is_hidden_secret;
 
@@ -76,15 +77,12 @@ impl Command {
         let mut values = self.read(session)?;
         let secrets = remove_secrets(self.path(), &mut values);
         let by_default = if session.screen.json { ExportFormat::Json } else { ExportFormat::Yaml };
-        let text = export::write(self.format.unwrap_or(by_default), &values).map_err(|keys| {
-            let paths = Vec::from_iter(keys.iter().map(|key| format!("{}/{key}", self.path())));
+        let text = export::write(self.format.unwrap_or(by_default), &values).map_err(|unfit| {
+            let paths = Vec::from_iter(unfit.keys().map(|key| format!("{}/{key}", self.path())));
+            let causes = Vec::from_iter(BTreeSet::from_iter(unfit.into_values())).join("; ");
             CliError::Failed {
                 message: format!("this format cannot hold {}", paths.join(", ")),
-                hint: Some(
-                    "it has only plain names, and only values that all its readers get unchanged. \
-                     Use `tiebeam config env`, or --format json"
-                        .to_owned(),
-                ),
+                hint: Some(format!("{causes}. Or use `tiebeam config env`, or --format json")),
             }
         })?;
         if !secrets.is_empty() {
