@@ -23,7 +23,7 @@ EXPANDED = {
     "'${NAME} $NAME'": "${NAME} $NAME",
     r'"pa\$\$NAME \${NAME}"': "pa$$NAME ${NAME}",
     "pa$word$": "pa$word$",
-    "$HOME": "$HOME",
+    "'$HOME'": "$HOME",
     r'"C:\apps\bin\files\v1"': r"C:\apps\bin\files\v1",
     r'"a\tb\nc \"d\" \\"': 'a\tb\nc "d" \\',
     "01234 # a comment": "01234",
@@ -36,7 +36,9 @@ PARTS = [
     *["'", "'", '"', '"', "\\", "\\", "\\\\", "\\n", "!", "&", "|", "(", "{", "}", "export "],
     *["$", "$SET", "${SET}", "${SET:-a}", "`", "`>ran`", "$(>ran)", ";>ran", "\n>ran\n"],
 ]
-ODD_NAMES = ["a.b", "max-idle", "1st", "É", "a b", "a=b", ">ran"]
+# Each key with the name of its variable.
+ODD_NAMES = {"a.b": "A_B", "max-idle": "MAX_IDLE", "Éa": "_A", "c d": "C_D", "e=f": "E_F"}
+ODD_NAMES |= {">ran": "_RAN", "1st": None}
 EXPORTS = {
     "URL": ("x://h/d?sslmode=require", "x://h/d?sslmode=require", "x://h/d?sslmode=require"),
     "BASE64": ("YQ==", "YQ==", "YQ=="),
@@ -122,6 +124,15 @@ def test_each_name_that_no_earlier_line_sets_is_refused(case):
     assert "FINE" not in said and case.stored() is None
 
 
+def test_a_wrapped_token_is_recorded_nowhere_and_an_export_line_erases_nothing(cluster, case):
+    said = case.load(f"PORT=80\nAPI_TOKEN=\n{(word := new_password())}\n", "--secret", status=2)
+    assert "line 3" in said and word not in said and case.stored() is None
+    assert_nowhere(case, word)
+    cluster.client.config_set(f"{case.path}/HOME_DIR", "/srv")
+    case.load("PORT=80\nexport HOME_DIR\n")
+    assert case.stored() == {"PORT": "80", "HOME_DIR": "/srv"}
+
+
 def assert_nowhere(case, word):
     """Only an export reads the compressed history."""
     cluster, witness = case.cluster, new_password()
@@ -172,17 +183,27 @@ def read_by_sh(file):
     return {name: found[name] for name in found.keys() - {"SET", "PWD", "SHLVL", "_"}}
 
 
+def with_folder(values):
+    nested = {key: value for key, value in values.items() if "/" not in key}
+    below = {key.partition("/")[2]: value for key, value in values.items() if "/" in key}
+    return nested | {"in-db": below}
+
+
 def test_sh_and_python_dotenv_get_an_exported_value_or_its_key_is_refused(cluster, case):
     def text():
         return "".join(dice().choices(PARTS, k=dice().randint(0, 5)))
 
-    values = {f"K{number}": text() for number in range(2000)} | dict.fromkeys(ODD_NAMES, "a")
-    cluster.client.config_set(case.path, values, secret=False)
+    values = {f"K{number}": text() for number in range(1500)} | dict.fromkeys(ODD_NAMES, "a")
+    values |= {f"in-db/k.{number}": text() for number in range(500)}
+    names = ODD_NAMES | {f"in-db/k.{number}": f"IN_DB_K_{number}" for number in range(500)}
+    cluster.client.config_set(case.path, with_folder(values), secret=False)
     printed, said = case.export("env", status=1)
     refused = case.refused_keys(said)
-    assert not printed and set(ODD_NAMES) <= refused <= values.keys()
+    assert not printed and {"1st"} <= refused <= values.keys()
     kept = {key: value for key, value in values.items() if key not in refused}
-    cluster.client.config_set(case.path, kept | {"UNSET": None})
+    cluster.client.config_set(case.path, with_folder(kept) | {"UNSET": None})
+    kept = {names.get(key, key): value for key, value in kept.items()}
+    assert kept.items() <= case.variables().items()
     printed, said = case.export("env")
     (file := case.folder / "values.env").write_bytes(printed.encode())
     assert read_by_sh(file) == kept and not said
@@ -193,7 +214,7 @@ def test_sh_and_python_dotenv_get_an_exported_value_or_its_key_is_refused(cluste
     assert copy.stored() == kept
     print(f"values: {len(kept)} equal in sh, python-dotenv and an import, {len(refused)} refused")
     # Only these letters can be a cause.
-    assert all(re.search(r"[$`\\\r]", values[key]) for key in refused - set(ODD_NAMES))
+    assert all(re.search(r"[$`\\\r]", values[key]) for key in refused - {"1st"})
     assert len(kept) > 2 * len(refused)
 
 
@@ -206,10 +227,10 @@ def test_an_export_has_numbers_and_only_the_quotes_that_it_needs(cluster, case, 
 
 
 @pytest.mark.parametrize(
-    ("form", "refused"), [("env", {"RUNS", "LIST", "a.b"}), ("docker", {"LINES", "LIST"})]
+    ("form", "refused"), [("env", {"RUNS", "A_B", "a/b"}), ("docker", {"LINES", "A_B", "a/b"})]
 )
 def test_an_export_names_all_that_its_format_cannot_hold(cluster, case, form, refused):
-    values = {"FINE": "a", "LINES": "one\ntwo", "RUNS": "it's `true`", "LIST": [1], "a.b": "c"}
+    values = {"FINE": "a", "LINES": "one\ntwo", "RUNS": "it's `true`", "A_B": 1, "a": {"b": 2}}
     cluster.client.config_set(case.path, values)
     printed, said = case.export(form, status=1)
     assert not printed and case.refused_keys(said) == refused and "--format json" in said

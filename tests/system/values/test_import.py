@@ -101,7 +101,7 @@ UNFIT = {"good": "1", "logo": b"\x89PNG", "big": "x" * 530_000, "db": "1", "db/p
 UNFIT_CAUSES = ["logo is binary", "big is larger", "db is both a value and a folder"]
 BAD_FILES = {
     "open quote": ("env", 'A="1\n2"\nB="3\n', ["line 3", "never closed"]),
-    "no equals sign": ("env", "A=1\r\n\r\nB 2\r\n", ["line 3", "`=` is missing"]),
+    "no equals sign": ("env", "A=1\r\n\r\nB 2\r\n", ["line 3", "NAME=VALUE"]),
     "joined files": ("env", "A=1\n\ufeffB=2\n", ["feff}B", "invisible"]),
     "Windows path": ("properties", "a=1\\\n2\nhome=C:\\users\n", ["line 3", "four hex digits"]),
     "duplicate": ("toml", "a = 1\n\na = 2\n", ["line 3", "duplicate key"]),

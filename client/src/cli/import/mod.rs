@@ -15,6 +15,30 @@ use tiebeam_proto::limits::APP_VALUE_BYTES_MAX;
 use tiebeam_proto::path::escape;
 use tiebeam_proto::text;
 
+/// A message names this many faults, and counts the rest.
+const NAMED_MAX: usize = 10;
+const WRAPPED: &str = "it looks like the rest of a value: join it to the line above, or delete it";
+
+/// Whether a name and its value are the end of a token in base64, whose padding reads as `=`. In
+/// random text, the kind of character changes far more often than in `camelCase`.
+fn is_wrapped_token(key: &str, value: &str) -> bool {
+    let kind = |it: &u8| (it.is_ascii_uppercase(), it.is_ascii_lowercase());
+    let changes = key.as_bytes().windows(2).filter(|it| kind(&it[0]) != kind(&it[1])).count();
+    ["", "="].contains(&value)
+        && key.len() >= 16
+        && key.contains(|it: char| it.is_ascii_digit())
+        && key.contains(|it: char| it.is_ascii_lowercase())
+        && !key.contains('.')
+        && 20 * changes >= 9 * key.len()
+}
+
+fn shorten(faults: &mut Vec<String>) {
+    if faults.len() > NAMED_MAX {
+        let more = faults.split_off(NAMED_MAX).len();
+        faults.push(format!("and {more} more"));
+    }
+}
+
 /// A format of files with settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
@@ -81,11 +105,8 @@ impl Format {
 
     /// The format of a text, if it leaves no doubt. Any text is a valid `.properties` file.
     pub fn of_text(bytes: &[u8]) -> Option<Format> {
-        let is_capital = |it: char| it.is_ascii_uppercase() || it.is_ascii_digit() || it == '_';
-        let is_variable =
-            |(key, value): (&String, &Value)| value.is_string() && key.chars().all(is_capital);
-        match read(Format::Env, bytes) {
-            Ok(Settings { values, .. }) if values.iter().all(is_variable) => Some(Format::Env),
+        match text::decode(bytes) {
+            Ok(text) if dotenv::begins_with_variable(&text) => Some(Format::Env),
             _ if !bytes.contains(&b'=') => None,
             _ if bytes.starts_with(b"[") || bytes.windows(2).any(|pair| pair == b"\n[") => {
                 read(Format::Toml, bytes).is_ok().then_some(Format::Toml)
@@ -180,6 +201,8 @@ pub fn read_part(format: Format, bytes: &[u8], part: &Part) -> Result<Settings, 
             .push(format!("line {} is not UTF-8, so all is read as Latin-1", error.line));
     }
     find_unfit("", &settings.values, &mut settings.refused);
+    shorten(&mut settings.warnings);
+    shorten(&mut settings.refused);
     if !settings.refused.is_empty() {
         let is_export = matches!(format, Format::Consul | Format::Etcd);
         let way = if is_export {

@@ -1,6 +1,6 @@
 //! Reads a `.properties` file by the rules of `java.util.Properties.load`.
 
-use super::Settings;
+use super::{Settings, WRAPPED, is_wrapped_token};
 
 const BLANKS: [char; 3] = [' ', '\t', '\x0c'];
 
@@ -52,6 +52,7 @@ pub(super) fn read(text: &str) -> Result<Settings, String> {
     let mut joined = String::new();
     let mut first = 0;
     let mut has_documents = false;
+    let mut awaits_value = None;
     // The added empty line ends an entry whose last line has a backslash.
     for (index, line) in text.split('\n').chain([""]).enumerate() {
         let line = line.trim_start_matches(BLANKS);
@@ -68,6 +69,13 @@ pub(super) fn read(text: &str) -> Result<Settings, String> {
             continue;
         }
         let (key, value) = entry(&joined).map_err(|cause| format!("line {first}: {cause}"))?;
+        // Java takes a word alone as a key, which would put a secret into a path.
+        let is_bare = joined.trim_end() == key;
+        let is_rest = is_bare || joined.strip_prefix(&key).is_some_and(|it| it.starts_with("://"));
+        if is_rest && awaits_value == Some(first) || is_wrapped_token(&key, &value) {
+            return Err(format!("line {first}: {WRAPPED}"));
+        }
+        awaits_value = (value.is_empty() && !is_bare).then_some(index + 2);
         settings.assign(first, key, value.into());
         joined.clear();
     }

@@ -34,7 +34,9 @@ pub(super) struct Content {
 fn format_of_content(bytes: &[u8]) -> Option<Format> {
     match import::read(Format::Yaml, bytes) {
         Ok(yaml) if yaml.values.keys().any(|key| key.contains('=')) => {
-            Some(if import::read(Format::Env, bytes).is_ok() { Format::Env } else { Format::Yaml })
+            let is_env = import::read(Format::Env, bytes).is_ok()
+                || Format::of_text(bytes) == Some(Format::Env);
+            Some(if is_env { Format::Env } else { Format::Yaml })
         }
         Ok(_) => Some(Format::Yaml),
         Err(_) => Format::of_text(bytes),
@@ -122,6 +124,8 @@ mod tests {
             ("a.properties", "zip: 01234", Ok(json!({"zip": "01234"}))),
             ("a.env", "GREETING=Hello: world", Ok(json!({"GREETING": "Hello: world"}))),
             ("-", "GREETING=Hello: world", Ok(json!({"GREETING": "Hello: world"}))),
+            ("-", "A=1\nB=$HOME", Err("read as env")),
+            ("-", "A=$HOME: b", Err("read as env")),
             ("a.json", etcd, Ok(json!({"a": "b"}))),
             ("a.json", "{\"a\": 1.10}", Ok(json!({"a": 1.1}))),
             ("a.json", "{\n\"a\": NaN}", Err("read as json: line 2")),
