@@ -21,6 +21,7 @@ mod slurm;
 mod tests;
 pub mod xname;
 
+pub use ansible::device_variable_in;
 pub use column_mapping::may_hold_secret;
 
 use builder::ImportedDeviceListBuilder;

@@ -18,12 +18,14 @@ pub fn warnings(devices: &Devices) -> Vec<String> {
 }
 
 fn addresses_in_labels(devices: &Devices) -> impl Iterator<Item = String> {
-    let mut has_only_addresses = BTreeMap::new();
+    let (mut has_only_addresses, mut seen) = (BTreeMap::new(), BTreeSet::new());
     if devices.values().all(|fields| fields["address"].is_null()) {
         for (label, value) in devices.values().filter_map(|it| it["labels"].as_object()).flatten() {
             let address = value.as_str().and_then(|text| text.split('/').next());
             let is_address = address.is_some_and(|text| text.parse::<IpAddr>().is_ok());
-            *has_only_addresses.entry(label).or_insert(true) &= is_address;
+            // An address that devices share is that of something else, such as their gateway.
+            let is_own = is_address && seen.insert((label, address));
+            *has_only_addresses.entry(label).or_insert(true) &= is_own;
         }
     }
     has_only_addresses.into_iter().filter(|(_, only)| *only).map(|(label, _)| {

@@ -88,13 +88,24 @@ def test_a_group_may_span_the_pieces_of_a_large_file(cluster, run_import):
     assert (members(cluster, "staging"), members(cluster, "retired")) == ([*names, "w1"], [])
 
 
-@pytest.mark.parametrize("folder", ["host_vars", "group_vars"])
-def test_variables_beside_an_inventory_are_not_lost_silently(run_import, tmp_path, folder):
-    (tmp_path / folder).mkdir()
-    (tmp_path / folder / "w1.yml").write_text("ansible_port: 2222\n")
-    warnings = run_import(FIRST)
-    assert all(word in warnings for word in (folder, WAY_OUT, "--list")), warnings
+@pytest.mark.parametrize(
+    "name", ["host_vars/w1.yml", "group_vars/staging/a", "group_vars/all.json"]
+)
+def test_fields_beside_an_inventory_are_not_lost(cluster, run_import, tmp_path, name):
+    (file := tmp_path / name).parent.mkdir(parents=True)
+    (tmp_path / name.split("/")[0] / "elsewhere.yml").write_text("ansible_user: other\n")
+    file.write_text('{"ansible_ssh_port": 2222}\n')
+    (tmp_path / "inventory").write_text(FIRST)
+    said = cluster.cli("devices", "import", tmp_path / "inventory", check=False).stderr
+    assert all(word in said for word in (name, WAY_OUT, "--list")) and not stored(cluster, "groups")
     assert WAY_OUT not in run_import("name,rack\nw1,r1\n")
+    file.write_text('{"ntp_server": "a"}\n')
+    assert WAY_OUT in run_import(FIRST) and members(cluster, "staging") == ["w1", "w2"]
+
+
+def test_a_comment_after_a_port_is_no_part_of_it(cluster, run_import):
+    run_import("[db]\ndb01\n[db:vars]\nansible_port=2222  # checked\nansible_user='ops' # a\n")
+    assert stored(cluster, "ssh") == {"db01": {"port": 2222, "user": "ops"}}
 
 
 def test_an_inventory_directory_names_the_way_out(cluster, tmp_path):

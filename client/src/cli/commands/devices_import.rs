@@ -5,7 +5,7 @@
 //! nothing.
 
 use super::next_step::{self, Intent};
-use super::result_printer;
+use super::{ansible_variables, result_printer};
 use crate::cli::args::file_placeholders;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
@@ -14,7 +14,7 @@ use crate::{Error, StartOptions};
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use tiebeam_inventory::{InventoryFormat, ParsedDeviceInventory, hostlist};
+use tiebeam_inventory::{ParsedDeviceInventory, hostlist};
 use tiebeam_proto::limits::BODY_BYTES_MAX;
 
 /// Size limit of an inventory file. The configuration would be full long before a file reaches it.
@@ -81,12 +81,12 @@ impl DeviceImportArgs {
     pub fn run(&self, file: &str, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         if Path::new(file).is_dir() {
             let message = format!("{file} is a directory; name one file");
-            return Err(CliError::Usage { message, hint: Some(ansible_advice(file)) });
+            return Err(CliError::Usage { message, hint: Some(ansible_variables::advice(file)) });
         }
         let bytes = file_placeholders::read_file_limited(file, FILE_BYTES_MAX, "an inventory")?;
         let text = tiebeam_inventory::decode_inventory_text(&bytes);
         let text = text.map_err(|why| CliError::usage(format!("{file}: {why}")))?;
-        session.print_warnings(self.unread_variables(file, &text));
+        session.print_warnings(ansible_variables::check(file, self.format.as_deref(), &text)?);
         if json!(text).to_string().len() <= CHUNK_BYTES_MAX {
             let params = self.job_params(&text, self.format.as_deref());
             let result =
@@ -104,20 +104,6 @@ impl DeviceImportArgs {
             )?;
         let groups = groups_file(&inventory.devices, &groups);
         self.import_chunks(inventory, groups, session)
-    }
-
-    /// Warns of the directories beside an Ansible inventory in which Ansible finds more variables.
-    fn unread_variables(&self, file: &str, text: &str) -> Vec<String> {
-        let is_ansible = || {
-            tiebeam_inventory::parse_inventory(self.format.as_deref(), text)
-                .is_ok_and(|inventory| inventory.format == InventoryFormat::Ansible)
-        };
-        // Only the output of `ansible-inventory --list` has this key, and it is complete.
-        let may_lack_some = file != "-" && !text.contains("\"hostvars\"");
-        let unread = ["host_vars", "group_vars"].into_iter().filter(|name| {
-            may_lack_some && Path::new(file).with_file_name(name).is_dir() && is_ansible()
-        });
-        unread.map(|name| format!("{name}/ is not read; {}", ansible_advice(file))).collect()
     }
 
     fn job_params(&self, text: &str, format: Option<&str>) -> Value {
@@ -209,10 +195,6 @@ impl DeviceImportArgs {
             ));
         }
     }
-}
-
-fn ansible_advice(inventory: &str) -> String {
-    format!("for Ansible, import the output of `ansible-inventory --list -i {inventory}`")
 }
 
 /// All groups in ClusterShell's format, whose ranges make them fit into one request. Returns `None`

@@ -1,5 +1,6 @@
 //! The table of subcommands, and the dispatch to them. Each subcommand has a file in this folder.
 
+mod ansible_variables;
 pub mod approve;
 pub mod bucket;
 pub mod cancel;

@@ -65,7 +65,8 @@ fn parse_host_line(
     model: &mut AnsibleInventory,
     builder: &mut ImportedDeviceListBuilder,
 ) -> InventoryParseResult {
-    let words = shlex::split(line).ok_or_else(|| builder.error_at_line("a quote is not closed"))?;
+    let words = shlex::split(before_comment(line))
+        .ok_or_else(|| builder.error_at_line("a quote is not closed"))?;
     let Some((pattern, pairs)) = words.split_first() else { return Ok(()) };
     let mut variables = AnsibleVariables::new();
     for pair in pairs {
@@ -77,12 +78,51 @@ fn parse_host_line(
     model.add_hosts(pattern, group, &variables, builder)
 }
 
-/// Strips the quotes from a value. Returns `None` for a list or map, which Ansible reads as a
-/// Python literal.
+/// The text up to the first `#` outside quotes, as Python reads it.
+fn before_comment(text: &str) -> &str {
+    let (mut quote, mut letters) = (None, text.char_indices());
+    while let Some((at, letter)) = letters.next() {
+        match (quote, letter) {
+            (None, '#') => return text[..at].trim_end(),
+            (None, '"' | '\'') => quote = Some(letter),
+            (_, '\\') => drop(letters.next()),
+            _ if quote == Some(letter) => quote = None,
+            _ => {}
+        }
+    }
+    text
+}
+
+/// Ansible reads a value as a Python literal, which a comment may follow. Any other value is a
+/// string with all its text. Returns `None` for a list or map.
 fn parse_scalar(value: &str) -> Option<String> {
     if value.starts_with(['[', '{']) && !value.starts_with("{{") {
         return None;
     }
-    let inside = |quote: char| value.strip_prefix(quote)?.strip_suffix(quote);
-    Some(inside('"').or_else(|| inside('\'')).unwrap_or(value).to_owned())
+    let literal = before_comment(value);
+    let inside = |quote: char| literal.strip_prefix(quote)?.strip_suffix(quote);
+    let is_number = literal.parse::<serde_json::Number>().is_ok();
+    let bare = if is_number || ["True", "False"].contains(&literal) { literal } else { value };
+    Some(inside('"').or_else(|| inside('\'')).unwrap_or(bare).to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_comment_ends_only_a_literal() {
+        for (written, value) in [
+            ("2222  # checked", "2222"),
+            ("1.5#a", "1.5"),
+            ("True # a", "True"),
+            ("'a # b' # it's c", "a # b"),
+            ("\"deploy\"  # a", "deploy"),
+            ("r1 # a", "r1 # a"),
+            ("010 # a", "010 # a"),
+        ] {
+            assert_eq!(parse_scalar(written).as_deref(), Some(value));
+        }
+        assert_eq!(before_comment("w1 a='#1' b=2#c"), "w1 a='#1' b=2");
+    }
 }

@@ -186,19 +186,30 @@ fn is_ssh_alias(host: &str) -> bool {
     host.contains(['+', '%', '^', '!'])
 }
 
+fn field_of(variable: &str) -> ColumnTargetDeviceField {
+    match variable {
+        "ansible_host" => ColumnTargetDeviceField::Text(&["address"]),
+        "ansible_port" => ColumnTargetDeviceField::SshPort,
+        "ansible_user" => ColumnTargetDeviceField::Text(&["ssh", "user"]),
+        other => ColumnTargetDeviceField::from_bmc_header(other)
+            .unwrap_or_else(|| ColumnTargetDeviceField::label_or_secret_from_name(other)),
+    }
+}
+
+/// The first variable in a file of `host_vars` or `group_vars` that says how to reach a device.
+pub fn device_variable_in(text: &str) -> Option<String> {
+    use ColumnTargetDeviceField::{SshPort, Text};
+    let mut names = yaml::parse_groups(text).ok()??.into_iter().map(|(name, _)| name.text);
+    names.find(|name| matches!(field_of(modern_variable_name(name)), Text(_) | SshPort))
+}
+
 fn set_device_variable(
     device: &str,
     variable: &str,
     value: Option<&str>,
     builder: &mut ImportedDeviceListBuilder,
 ) -> InventoryParseResult {
-    let field = match variable {
-        "ansible_host" => ColumnTargetDeviceField::Text(&["address"]),
-        "ansible_port" => ColumnTargetDeviceField::SshPort,
-        "ansible_user" => ColumnTargetDeviceField::Text(&["ssh", "user"]),
-        other => ColumnTargetDeviceField::from_bmc_header(other)
-            .unwrap_or_else(|| ColumnTargetDeviceField::label_or_secret_from_name(other)),
-    };
+    let field = field_of(variable);
     let reason = match value {
         _ if matches!(field, ColumnTargetDeviceField::Secret(_)) => {
             return field.set_on_device(device, "", builder);
