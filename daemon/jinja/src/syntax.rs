@@ -133,6 +133,22 @@ fn dotted_name(mut tokens: &[Token<'_>]) -> String {
     parts.join(".")
 }
 
+const NOT_GO: &str = "this looks like Go's syntax, as in consul-template or confd, but templates \
+    are Jinja: write `{{ app.shop.port }}` for the key shop/port, and `{% for … %}` for `range`";
+
+/// Whether a line has `{{ .Key }}`, `{{ $a }}`, or a function's argument without parentheses.
+fn has_go_action(line: &str) -> bool {
+    line.split("{{").skip(1).any(|action| {
+        let action = action.trim_start_matches('-').trim_start();
+        let (word, rest) = action.split_once(' ').unwrap_or((action, ""));
+        let is_function = word != "not" && word.chars().all(char::is_alphanumeric);
+        action.starts_with(['.', '$'])
+            || word == "range"
+            || is_function && rest.trim_start().starts_with(['"', '.', '$'])
+            || ["with", "if"].contains(&word) && rest.contains('"')
+    })
+}
+
 fn check_names(source: &Source<'_>, dialect: Dialect) -> Result<Vec<String>, String> {
     use Token::{BlockStart, Ident, Pipe};
     let environment = crate::environment(dialect);
@@ -179,8 +195,10 @@ pub fn check(text: &str, dialect: Dialect) -> Result<Vec<String>, String> {
     let source = Source::new(text, dialect)?;
     let parse_body = || {
         parse(&source.body, "", source.syntax.clone()).map(drop).map_err(|error| {
-            let line = source.line(error.line().unwrap_or(1));
-            format!("line {line}: {}", error.detail().unwrap_or("syntax error"))
+            let number = error.line().unwrap_or(1);
+            let is_go = source.body.lines().nth(number.max(1) - 1).is_some_and(has_go_action);
+            let why = if is_go { NOT_GO } else { error.detail().unwrap_or("syntax error") };
+            format!("line {}: {why}", source.line(number))
         })
     };
     // A long expression needs a deep stack.

@@ -131,3 +131,20 @@ mod costly {
         assert!(text_of(text, Dialect::Strict).unwrap_err().contains("20 million"));
     }
 }
+
+#[test]
+fn the_syntax_of_consul_template_is_named() {
+    for (text, is_go) in [
+        ("{{ key \"shop/port\" }}", true),
+        ("{{getv \"/shop/port\"}}", true),
+        ("{{- range service \"web\" }}{{ .Address }}{{ end }}", true),
+        ("{{ with secret \"kv/shop\" }}", true),
+        ("{{ .Values.port }}", true),
+        ("{{ app.shop.port | }}", false),
+        ("{{ a b }}", false),
+    ] {
+        let why = crate::check(&format!("a\n{text}\n"), crate::Dialect::Plain).unwrap_err();
+        assert!(why.starts_with("line 2: "), "{why}");
+        assert_eq!(why.contains("Jinja: write `{{ app.shop.port }}`"), is_go, "{text}: {why}");
+    }
+}
