@@ -76,6 +76,7 @@ mod tests {
         for (a, b, expected) in [
             (ip("10.0.0.1"), ip("fd00::1/64"), Some("`host_ip` has only")),
             (ip("10.0.0.1"), ip("dhcp"), None),
+            (ip("10.0.0.1"), ip("10.0.0.1"), None),
             (ip("10.0.0.1"), json!({"address": "10.0.0.2"}), None),
             (json!({"groups": ["gpu"]}), json!({"groups": ["GPU"]}), Some("`GPU` and `gpu`")),
             (json!({"groups": ["gpu"]}), json!({"groups": ["gpu"]}), None),
