@@ -110,6 +110,18 @@ def test_a_second_try_of_a_change_is_taken_back_during_a_freeze(cluster):
     assert team.stored() == {"pool": 1}
 
 
+def test_an_undo_of_another_path_does_not_let_a_rolled_back_value_into_a_freeze(cluster):
+    team, other = Team(cluster), Team(cluster)
+    team.dana.config_set(f"{team.path}/pool", 1)
+    good = other.dana.config_set(f"{other.path}/a", 1)
+    other.dana.run("config_undo", revision=good.revision).check()
+    team.dana.config_set(f"{team.path}/pool", 999)
+    back = team.dana.run("config_rollback", revision=good.revision, path=team.path).check()
+    freeze(cluster, team.name, paths=[team.path])
+    assert team.dana.run("config_undo", revision=back.revision).name == "DECLINED"
+    assert team.stored() == {"pool": 1}
+
+
 def test_a_freeze_covers_the_defaults_that_a_server_reads(cluster):
     chat, far = Layers(cluster), Layers(cluster)
     cluster.output("permit_issue", to=chat.name, may=["config_get"], paths=[far.base])

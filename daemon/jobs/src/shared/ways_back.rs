@@ -16,11 +16,31 @@ fn revision_param(params: &Params) -> Option<u64> {
     params.get("revision").and_then(Value::as_u64)
 }
 
+fn by_path<'a>(changes: impl Iterator<Item = &'a Change>) -> BTreeMap<ConfigPath, ()> {
+    changes.map(|it| (ConfigPath::from_unchecked(&it.path), ())).collect()
+}
+
+fn has_overlap(changes: &[Change], paths: &BTreeMap<ConfigPath, ()>) -> bool {
+    changes
+        .iter()
+        .any(|it| ConfigPath::from_unchecked(&it.path).overlaps_in(paths).next().is_some())
+}
+
 /// The oldest revision that this job has reversed.
 fn first_reversed(history: &dyn History, record: &JobRecord) -> Option<u64> {
     match &*record.name {
         "config_undo" => revision_param(&record.parameters),
-        "config_rollback" => Some(revision_param(&record.parameters)? + 1),
+        "config_rollback" => {
+            // A rollback of one path leaves the revisions of other paths alone.
+            let oldest = revision_param(&record.parameters)? + 1;
+            let own = by_path(record.change.iter());
+            let is_reversed = |revision: &u64| {
+                let other = history.record_of_revision(*revision).ok().flatten();
+                other.is_none_or(|other| has_overlap(&other.change, &own))
+            };
+            let mut since = (oldest..record.result.result_revision?).take(REVISIONS_MAX);
+            since.find(is_reversed).or(Some(oldest))
+        }
         "config_revert" => {
             let job = history.job_record(record.parameters.get("job_id")?.as_str()?);
             // Without that record, at least the revision before the revert has the change.
@@ -57,14 +77,12 @@ pub fn passes(
         _ => (revision, state.revision),
     };
     let frozen = changes.iter().filter(|it| freeze.paths.iter().any(|at| overlap(at, &it.path)));
-    let frozen = BTreeMap::from_iter(frozen.map(|it| (ConfigPath::from_unchecked(&it.path), ())));
-    let is_frozen =
-        |it: &Change| ConfigPath::from_unchecked(&it.path).overlaps_in(&frozen).next().is_some();
+    let frozen = by_path(frozen);
     let reversed = (restored + 1..=newest).take(REVISIONS_MAX);
     let mut records = reversed.filter_map(|it| history.record_of_revision(it).ok()?);
     !records.any(|record| {
         record.stages.finished < Some(freeze.from)
+            && has_overlap(&record.change, &frozen)
             && first_taken_back(history, &record).is_some_and(|first| first <= restored)
-            && record.change.iter().any(is_frozen)
     })
 }
