@@ -35,9 +35,10 @@ fn siblings(frozen: &[ConfigPath], readers: &BTreeSet<Vec<String>>) -> [BTreeSet
         }
         for other in others {
             if other.segments().nth(1) == at.segments().nth(1) {
-                near.insert(
-                    at.segments().skip(layer.depth()).fold(other, |it, key| it.child(&key)),
-                );
+                // Only layers of one depth are known to have the same keys.
+                let keys = at.segments().skip(layer.depth());
+                let is_alike = other.depth() == layer.depth();
+                near.insert(keys.filter(|_| is_alike).fold(other, |it, key| it.child(&key)));
             } else {
                 far.insert(other);
             }
@@ -98,6 +99,7 @@ mod tests {
             ("app/shop/prod app/shop-old/base", "", "app/shop-old/base"),
             ("app/shop app/mail", "", "app/mail app/shop"),
             ("app/web/base app/web/prod", "app/web/base/db", ""),
+            ("app/web/base/db app/web/prod", "app/web/base/db", ""),
         ] {
             let readers = BTreeSet::from([Vec::from_iter(reads.split(' ').map(String::from))]);
             let found = siblings(&frozen, &readers)
