@@ -33,6 +33,7 @@ fn moving(from: &str, to: &str) -> (&'static str, Value) {
 #[test]
 fn the_first_change_of_each_row_is_promoted_or_its_obstacle_is_named() {
     let rename = ("config_change", json!({"set": {"app/s/b": "db2"}, "delete": ["app/s/a"]}));
+    let switches = ("config_change", json!({"set": {"app/s/b": true}, "delete": ["app/s/a"]}));
     let (db2, db7) = (json!({"a": "db2"}), json!({"a": "db7"}));
     let (list, longer) = (json!({"l": ["s1"]}), set("l", json!(["s1", "cdn"])));
     let (items, item) = (json!({"l[0]": "s1"}), set("l[1]", json!("cdn")));
@@ -45,6 +46,7 @@ fn the_first_change_of_each_row_is_promoted_or_its_obstacle_is_named() {
         (&db2, db7.clone(), vec![rename.clone()], Err("config move app/p/a app/p/b")),
         (&db2, json!({}), vec![rename.clone()], Err("Set app/p/b")),
         (&db2, json!({"b": "db7"}), vec![rename.clone()], Ok(json!({"b": "db7"}))),
+        (&json!({"a": true}), json!({"b": false}), vec![switches], Err("app/p/b")),
         (&db2, json!({"a": {"own": 1}}), vec![set("a", json!({"n": 1}))], Err("keys of its own")),
         (&db2, json!({"b": {"own": 1}}), vec![set("b", json!(false))], Err("keys of its own")),
         (&db2, db2.clone(), vec![rename], Ok(json!({"b": "db2"}))),
