@@ -50,7 +50,8 @@ fn unquoted(text: &str, is_alone: bool) -> Parsed<'_, String> {
         |at: &usize| text[*at..].starts_with('#') || !is_alone && begins_parameter(&text[*at..]);
     let (value, rest) = text.split_at(words.find(is_end).unwrap_or(text.len()));
     let value = value.trim();
-    if value.contains('#') || !rest.is_empty() && value.contains(char::is_whitespace) {
+    let is_cut = value.contains(char::is_whitespace) || value.matches('"').count() % 2 == 1;
+    if value.contains('#') || !rest.is_empty() && is_cut {
         return Err(NEEDS_QUOTES);
     }
     Ok((value.to_owned(), rest))
@@ -79,8 +80,9 @@ fn parameter(text: &str, is_alone: bool) -> Parsed<'_, (&str, String)> {
 /// without quotes ends with its entry.
 pub(crate) fn split(entries: &[String]) -> Result<Vec<(&str, String)>, String> {
     let mut found = Vec::new();
-    for entry in entries {
-        let mut rest = entry.trim();
+    let entries = entries.iter().map(|it| it.trim());
+    let entries = Vec::from_iter(entries.filter(|it| !it.is_empty() && !it.starts_with('#')));
+    for mut rest in entries.iter().copied() {
         while !rest.is_empty() && !rest.starts_with('#') {
             let number = found.len() + 1;
             let (pair, after) = parameter(rest, entries.len() > 1)
@@ -108,6 +110,8 @@ mod tests {
             (&[r"a='it''s \'so\' \\ # no comment'"], Ok(r"a=it's 'so' \ # no comment;")),
             (&["a = 4MB  # b = 1", "# c = 1", "d='x'# e"], Ok("a=4MB;d=x;")),
             (&["a=x, y b=1"], Err("entry 1 has a value whose end")),
+            (&["# tuning", "a=x b=1"], Ok("a=x;b=1;")),
+            (&[r#"a="%m #%p""#], Err("single quotes")),
             (&["a=x#y"], Err("single quotes")),
             (&["a=1 b='x', 'y'"], Err("entry 2 has text after")),
             (&["a='x b=1"], Err("never closed")),
