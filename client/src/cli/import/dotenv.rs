@@ -268,6 +268,14 @@ mod tests {
             (Format::Env, "B=`[\n  canary\n]`", true),
             (Format::Env, "export HOME_DIR OTHER # canary", false),
             (Format::Env, "googleOauth2ClientSecret=\nDb:Url=\nlog.level[0]=a", false),
+            (Format::Env, "Qx7canary9A==", true),
+            (Format::Env, "mDZKLNHT+canary17n64Q==", true),
+            (Format::Env, "JBSWY3DPEHPK3PXPMZXW====", true),
+            (Format::Env, "sv.Zk3vQ9xT1mR7aaW2pL8bc==", true),
+            (Format::Env, "Zk3vQ9xT1mR7aaW2pL8=", true),
+            (Format::Env, "aws_s3_kms_key_id=\nTF_VAR_s3_kms_key_id=\nawsS3AccessKeyId=", false),
+            (Format::Env, "KV_SEPARATOR==\nS3_SEPARATOR==\nRULER=====", false),
+            (Format::Properties, "proxy.user\nb2c_app_client_id=\ns3-kms-key-id-v2=", false),
             (Format::Properties, "Zk3vQ9canary", true),
             (Format::Properties, "Zk3vQ9xT1mR7canaryW2pL8==", true),
             (Format::Properties, "https://h.test/canary", true),
@@ -282,6 +290,20 @@ mod tests {
                     assert!(!why.contains("canary"), "{why}");
                 }
             }
+        }
+    }
+
+    #[test]
+    fn only_a_text_of_variables_is_taken_for_this_format() {
+        for (text, expected) in [
+            ("HOST = db1\n", Some(Format::Env)),
+            ("_JAVA_OPTIONS=-Xmx1g\nexport  A=1\n", Some(Format::Env)),
+            ("A=$HOME\n", Some(Format::Env)),
+            ("TITLE=\"x\"\n[db]\nport=5\n", Some(Format::Toml)),
+            ("NAME=x\ndb.url=jdbc\\:pg\n", None),
+            ("NAME=\"x\"\nport=5\n", None),
+        ] {
+            assert_eq!(Format::of_text(text.as_bytes()), expected, "{text}");
         }
     }
 

@@ -23,13 +23,18 @@ const WRAPPED: &str = "it looks like the rest of a value: join it to the line ab
 /// random text, the kind of character changes far more often than in `camelCase`.
 fn is_wrapped_token(key: &str, value: &str) -> bool {
     let kind = |it: &u8| (it.is_ascii_uppercase(), it.is_ascii_lowercase());
-    let changes = key.as_bytes().windows(2).filter(|it| kind(&it[0]) != kind(&it[1])).count();
-    ["", "="].contains(&value)
-        && key.len() >= 16
-        && key.contains(|it: char| it.is_ascii_digit())
-        && key.contains(|it: char| it.is_ascii_lowercase())
-        && !key.contains('.')
-        && 20 * changes >= 9 * key.len()
+    let pairs = key.as_bytes().windows(2).filter(|it| it.iter().all(u8::is_ascii_alphanumeric));
+    let changes = pairs.filter(|it| kind(&it[0]) != kind(&it[1])).count();
+    let has_digit = key.contains(|it: char| it.is_ascii_digit());
+    let is_random = 20 * changes >= 9 * key.len();
+    match value.len() {
+        _ if key.len() < 8 || value.contains(|it| it != '=') => false,
+        _ if key.contains('+') => true,
+        // An empty value is common, so the name must also have a length that one `=` pads.
+        0 => has_digit && is_random && key.len() >= 15 && (key.len() % 4 == 3 || key.len() >= 24),
+        1 => is_random || has_digit && !key.contains(['_', '.']),
+        _ => has_digit || is_random,
+    }
 }
 
 fn shorten(faults: &mut Vec<String>) {
@@ -105,13 +110,18 @@ impl Format {
 
     /// The format of a text, if it leaves no doubt. Any text is a valid `.properties` file.
     pub fn of_text(bytes: &[u8]) -> Option<Format> {
-        match text::decode(bytes) {
-            Ok(text) if dotenv::begins_with_variable(&text) => Some(Format::Env),
+        let is_capital = |it: char| it.is_ascii_uppercase() || it.is_ascii_digit() || it == '_';
+        let is_variable = |key: &String| key.chars().all(is_capital);
+        let has_table = bytes.starts_with(b"[") || bytes.windows(2).any(|pair| pair == b"\n[");
+        match read(Format::Env, bytes) {
+            Ok(Settings { values, .. }) if values.keys().all(is_variable) => Some(Format::Env),
             _ if !bytes.contains(&b'=') => None,
-            _ if bytes.starts_with(b"[") || bytes.windows(2).any(|pair| pair == b"\n[") => {
-                read(Format::Toml, bytes).is_ok().then_some(Format::Toml)
+            _ if has_table => read(Format::Toml, bytes).is_ok().then_some(Format::Toml),
+            // A damaged file gets the error of its own reader.
+            Err(_) => {
+                dotenv::begins_with_variable(&text::decode(bytes).ok()?).then_some(Format::Env)
             }
-            _ => None,
+            Ok(_) => None,
         }
     }
 }

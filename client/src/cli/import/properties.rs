@@ -71,7 +71,9 @@ pub(super) fn read(text: &str) -> Result<Settings, String> {
         let (key, value) = entry(&joined).map_err(|cause| format!("line {first}: {cause}"))?;
         // Java takes a word alone as a key, which would put a secret into a path.
         let is_bare = joined.trim_end() == key;
-        let is_rest = is_bare || joined.strip_prefix(&key).is_some_and(|it| it.starts_with("://"));
+        let is_dotted = key.contains('.') && !key.contains(|it: char| it.is_ascii_digit());
+        let is_rest = is_bare && !is_dotted
+            || joined.strip_prefix(&key).is_some_and(|it| it.starts_with("://"));
         if is_rest && awaits_value == Some(first) || is_wrapped_token(&key, &value) {
             return Err(format!("line {first}: {WRAPPED}"));
         }
