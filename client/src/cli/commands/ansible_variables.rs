@@ -9,6 +9,7 @@ use tiebeam_inventory::{InventoryFormat, decode_inventory_text, device_variable_
 const DEPTH_MAX: usize = 8;
 
 pub(super) fn advice(inventory: &str) -> String {
+    let inventory = tiebeam_proto::shell::shell_quote(inventory);
     format!("for Ansible, import the output of `ansible-inventory --list -i {inventory}`")
 }
 
@@ -22,11 +23,14 @@ fn stem(path: &Path) -> &str {
     [".yml", ".yaml", ".json"].iter().find_map(|it| name.strip_suffix(it)).unwrap_or(name)
 }
 
-/// The first file at or below `path` that sets a device's field, with that variable.
+/// The first file at or below `path` that sets or may set a device's field, with a clause on it.
 fn find_field(path: PathBuf, depth: usize) -> Option<(PathBuf, String)> {
     if path.is_file() {
-        let text = decode_inventory_text(&std::fs::read(&path).ok()?).ok()?;
-        return Some((path, device_variable_in(&text)?));
+        let text = std::fs::read(&path).ok().and_then(|it| decode_inventory_text(&it).ok());
+        return match text.as_deref().map_or(Err("cannot be read"), device_variable_in) {
+            Ok(variable) => Some((path, format!("sets {}", variable?))),
+            Err(why) => Some((path, format!("{why}, so it may set an address or a port"))),
+        };
     }
     let is_read = |it: &PathBuf| {
         let has_extension = it.extension().is_some() && it.file_name() == Some(stem(it).as_ref());
@@ -54,9 +58,8 @@ pub(super) fn check(file: &str, format: Option<&str>, text: &str) -> Result<Vec<
     let of_hosts = entries(&folders[0]).filter(|it| inventory.devices.contains_key(stem(it)));
     let is_group = |name: &str| ["all", "ungrouped"].contains(&name) || groups.contains(name);
     let of_groups = entries(&folders[1]).filter(|it| is_group(stem(it)));
-    if let Some((path, variable)) = of_hosts.chain(of_groups).find_map(|it| find_field(it, 0)) {
-        let message =
-            format!("{} sets {variable}, and an import reads only {file}", path.display());
+    if let Some((path, clause)) = of_hosts.chain(of_groups).find_map(|it| find_field(it, 0)) {
+        let message = format!("{} {clause}, and an import reads only {file}", path.display());
         return Err(CliError::usage_with_hint(message, advice(file)));
     }
     let unread = folders.iter().filter(|it| it.is_dir());

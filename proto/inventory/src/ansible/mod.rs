@@ -197,10 +197,17 @@ fn field_of(variable: &str) -> ColumnTargetDeviceField {
 }
 
 /// The first variable in a file of `host_vars` or `group_vars` that says how to reach a device.
-pub fn device_variable_in(text: &str) -> Option<String> {
+///
+/// # Errors
+/// The file is encrypted, or no map in YAML.
+pub fn device_variable_in(text: &str) -> Result<Option<String>, &'static str> {
     use ColumnTargetDeviceField::{SshPort, Text};
-    let mut names = yaml::parse_groups(text).ok()??.into_iter().map(|(name, _)| name.text);
-    names.find(|name| matches!(field_of(modern_variable_name(name)), Text(_) | SshPort))
+    if text.starts_with("$ANSIBLE_VAULT") {
+        return Err("is encrypted");
+    }
+    let variables = yaml::parse_groups(text).map_err(|_| "cannot be read")?;
+    let mut names = variables.into_iter().flatten().map(|(name, _)| name.text);
+    Ok(names.find(|name| matches!(field_of(modern_variable_name(name)), Text(_) | SshPort)))
 }
 
 fn set_device_variable(
