@@ -82,7 +82,7 @@ impl Command {
             let causes = Vec::from_iter(BTreeSet::from_iter(unfit.into_values())).join("; ");
             CliError::Failed {
                 message: format!("this format cannot hold {}", paths.join(", ")),
-                hint: Some(format!("{causes}. Or use `tiebeam config env`, or --format json")),
+                hint: Some(format!("{causes}. Or use --format json")),
             }
         })?;
         if !secrets.is_empty() {
