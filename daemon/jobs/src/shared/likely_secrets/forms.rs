@@ -1,6 +1,7 @@
 //! The forms by which a text is a secret, or stands for one that is kept elsewhere.
 
 const RANDOM_BYTES_MIN: usize = 20;
+const TOKEN_BYTES_MAX: usize = 1000;
 
 /// How tokens begin: Tiebeam's own, and those of code hosts, registries, chats, clouds, payment
 /// and mail services, and providers of language models.
@@ -96,8 +97,10 @@ pub(super) fn looks_random(text: &str) -> bool {
 
 /// The parts of a text that are long enough for a token.
 fn long_words(text: &str) -> impl Iterator<Item = &str> {
-    let words = text.split(|it: char| !it.is_ascii_alphanumeric() && !"_-.".contains(it));
-    words.filter(|word| word.len() >= RANDOM_BYTES_MIN)
+    let runs = text.split(|it: char| !it.is_ascii_alphanumeric() && !"_-.+/".contains(it));
+    // Enough binary data in Base64 has the prefix of a token by chance.
+    let runs = runs.filter(|run| run.len() <= TOKEN_BYTES_MAX || run.contains(['_', '-', '.']));
+    runs.flat_map(|run| run.split(['+', '/'])).filter(|word| word.len() >= RANDOM_BYTES_MIN)
 }
 
 pub(super) fn has_vendors_token(text: &str) -> bool {

@@ -187,3 +187,11 @@ fn a_secret_is_known_by_its_key_or_its_form() {
         assert_eq!(looks_secret(key, &value), expected, "{key}: {value}");
     }
 }
+
+#[test]
+fn a_prefix_in_the_midst_of_binary_data_is_no_token() {
+    let token = format!("AIza{}", "Sy7Q".repeat(9));
+    let data = "q3Z+".repeat(300);
+    assert!(super::forms::has_vendors_token(&format!("https://maps.test/{token}")));
+    assert!(!super::forms::has_vendors_token(&format!("{data}/{token}+{data}")));
+}
