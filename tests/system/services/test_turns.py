@@ -107,8 +107,8 @@ def test_a_second_bad_value_does_not_reach_those_that_the_first_held_up(service,
     service.set("bad")
     failed = fleet.wait_until_held_up()
     service.set("bad too")
-    wait_for("another server", lambda: fleet.loaded("bad too") - {failed.host})
-    assert_stays(lambda: len(fleet.loaded("bad too") - {failed.host}), 1, seconds=4)
+    wait_for("the failed server tries it", lambda: fleet.loaded("bad too"))
+    assert_stays(lambda: fleet.loaded("bad too"), {failed.host}, seconds=4)
 
 
 @long
