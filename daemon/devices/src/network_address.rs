@@ -5,7 +5,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 pub use tiebeam_inventory::name_validation::is_valid_identifier;
 
@@ -68,6 +68,24 @@ impl fmt::Display for ValidatedNetworkAddress {
     }
 }
 
+/// Expands `10.2.0.1-10.2.0.50` and `10.2.0.1-50`, each with an optional port. `None` if the item
+/// is no such range, as the name `10.2.0.1-bmc` is not.
+fn expand_dash_range(item: &str) -> Option<Result<Vec<String>, String>> {
+    let (range, port) = item.split_at(item.find(':').unwrap_or(item.len()));
+    let (first, last) = range.split_once('-')?;
+    if !first.contains('.') || !range.chars().all(|c| c.is_ascii_digit() || ".-".contains(c)) {
+        return None;
+    }
+    let network = if last.contains('.') { "" } else { first.trim_end_matches(char::is_numeric) };
+    Some(match (first.parse::<Ipv4Addr>(), format!("{network}{last}").parse()) {
+        (Ok(first), Ok(last)) if first <= last => {
+            Ok((first..=last).take(SWEPT_MAX + 1).map(|ip| format!("{ip}{port}")).collect())
+        }
+        (Ok(_), Ok(_)) => Err(format!("the range {range} runs backwards; swap its ends")),
+        _ => Err(format!("{range} is no range; write 10.2.0.1-10.2.0.50 or 10.2.0.1-50")),
+    })
+}
+
 /// Expands networks, ranges and single addresses into a set of addresses.
 ///
 /// # Errors
@@ -77,6 +95,7 @@ pub fn expand_addresses(lists: &[String]) -> Result<BTreeSet<ValidatedNetworkAdd
     for item in lists.iter().flat_map(|list| hostlist::split_outside_brackets(list)) {
         let texts = match (item.parse::<IpNet>(), ValidatedNetworkAddress::try_parse(item)) {
             (Ok(net), _) => net.hosts().take(SWEPT_MAX + 1).map(|ip| ip.to_string()).collect(),
+            _ if let Some(range) = expand_dash_range(item) => range?,
             (_, Some(_)) => vec![item.to_owned()],
             _ => hostlist::expand(item)?,
         };
@@ -111,5 +130,26 @@ mod tests {
         let count = |list: &str| expand_addresses(&[list.to_owned()]).map(|all| all.len()).ok();
         assert_eq!(count("10.2.0.0/24,10.2.[0-1].7,[::1]:443"), Some(256));
         assert_eq!((count("10.0.0.0/8"), count("::/0")), (None, None));
+    }
+
+    #[test]
+    fn a_dash_between_addresses_is_a_range() {
+        for (list, expected) in [
+            ("10.2.0.255-10.2.1.1", Ok("10.2.0.255 10.2.1.0 10.2.1.1")),
+            ("10.2.0.1-2:8443", Ok("10.2.0.1:8443 10.2.0.2:8443")),
+            ("10.2.0.7-7,10.2.0.[8-9]", Ok("10.2.0.7 10.2.0.8 10.2.0.9")),
+            ("10-2-0-1,10.2.0.1-bmc,n1-bmc", Ok("10-2-0-1 10.2.0.1-bmc n1-bmc")),
+            ("10.2.0.50-1", Err("runs backwards")),
+            ("10.2.0.1-256", Err("is no range")),
+            ("10.2.1-3.7", Err("is no range")),
+            ("10.0.0.0-11.0.0.0", Err("more than 4096")),
+        ] {
+            let texts = |all: BTreeSet<_>| Vec::from_iter(all.iter().map(ToString::to_string));
+            match (expand_addresses(&[list.to_owned()]).map(texts), expected) {
+                (Ok(all), Ok(expected)) => assert_eq!(all.join(" "), expected),
+                (Err(why), Err(expected)) => assert!(why.contains(expected), "{why}"),
+                (got, _) => panic!("{list}: {got:?}"),
+            }
+        }
     }
 }
