@@ -140,6 +140,12 @@ pub const PROMOTIONS: u32 = 25;
 pub const WAITING_ENTRIES: u32 = 25;
 /// From this feature level on, a freeze also covers what is read with its paths.
 pub const FROZEN_LAYERS: u32 = 25;
+/// From this feature level on, every master can keep the good images of a load that fails.
+pub const PARTIAL_LOADS: u32 = 25;
+/// From this feature level on, every node encrypts the backups in a store that has a passphrase.
+pub const STORE_PASSPHRASES: u32 = 25;
+/// From this feature level on, every node can run a program with `reads: lines`.
+pub const LINE_READERS: u32 = 25;
 
 /// The level of the previous release. Below it a master runs only what an upgrade or a running
 /// service needs, so no other job compares the cluster's level with one up to here.

@@ -20,6 +20,9 @@ pub struct BackupRepositoryConnection {
     /// The S3 access key and secret key. If `None`, pgBackRest gets temporary credentials from the
     /// machine's IAM role.
     pub keys: Option<(String, String)>,
+    /// Encrypts the store. It is empty if the node cannot decrypt it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub passphrase: Option<String>,
 }
 
 /// Identifies a PostgreSQL instance on the node that receives the request.

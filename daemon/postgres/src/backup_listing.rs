@@ -27,6 +27,7 @@ struct ArchivedFile {
 pub struct PgBackRestStanzaInfo {
     name: String,
     status: PgBackRestStanzaStatus,
+    cipher: Option<String>,
     #[serde(default)]
     backup: Vec<Value>,
     #[serde(default)]
@@ -69,17 +70,39 @@ pub fn parse_backup(
     })
 }
 
+fn stanza_message(stanza: &PgBackRestStanzaInfo) -> &str {
+    stanza.repo.first().and_then(|repo| repo["status"]["message"].as_str()).unwrap_or_default()
+}
+
+/// Explains a stanza whose files do not fit the store's passphrase, by the type of the error.
+fn passphrase_error(stanza: &PgBackRestStanzaInfo) -> Option<&'static str> {
+    let message = stanza_message(stanza);
+    let is_garbled = ["[CryptoError]", "[FormatError]"].iter().any(|it| message.starts_with(it));
+    match stanza.cipher.as_deref() {
+        _ if !is_garbled => None,
+        // OpenSSL's format for encrypted files begins with these bytes.
+        None | Some("none") => message.contains("Salted__").then_some(
+            "its backups are encrypted: remove the volume, and add it with its `passphrase`",
+        ),
+        Some(_) => Some(
+            "the passphrase is wrong, or its backups were made without one: remove the volume, and \
+             add it as it was when they were made",
+        ),
+    }
+}
+
 /// The first line of pgBackRest's error message for a stanza, without the bracketed error type at
 /// its start.
 fn stanza_error(stanza: &PgBackRestStanzaInfo) -> String {
-    let message = stanza.repo.first().and_then(|repo| repo["status"]["message"].as_str());
-    let first = message.unwrap_or_default().lines().next().unwrap_or_default();
-    first.split_once("] ").map_or(first, |(_, text)| text).to_owned()
+    let first = stanza_message(stanza).lines().next().unwrap_or_default();
+    let own = first.split_once("] ").map_or(first, |(_, text)| text);
+    passphrase_error(stanza).unwrap_or(own).to_owned()
 }
 
 fn run_info_command(mut info: Command) -> Result<Vec<PgBackRestStanzaInfo>, String> {
     let printed = run_pgbackrest(info.args(["--output=json", "--io-timeout=10"]))?;
-    serde_json::from_str(&printed)
+    // An error may quote a file that was decrypted with a wrong key, and is not escaped well.
+    serde_json::from_str(&printed.replace(char::is_control, " "))
         .map_err(|error| format!("pgBackRest's list cannot be read: {error}"))
 }
 
@@ -96,6 +119,11 @@ pub(crate) fn count_backups(pgbackrest: &PgBackRestRunner, archive: &str) -> Res
 pub(crate) fn list_backups(pgbackrest: &PgBackRestRunner) -> Result<DatabaseBackupListing, String> {
     pgbackrest.check_repository_directory()?;
     let stanzas = run_info_command(pgbackrest.command("info"))?;
+    // A new archive beside these would need another passphrase than they do, perhaps a typo.
+    let unfit: Option<Vec<_>> = stanzas.iter().map(passphrase_error).collect();
+    if let Some(why) = unfit.unwrap_or_default().first() {
+        return Err((*why).to_owned());
+    }
     let mut listing = DatabaseBackupListing::default();
     for stanza in &stanzas {
         match stanza.status.code {

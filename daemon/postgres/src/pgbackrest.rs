@@ -40,6 +40,11 @@ pub(crate) fn repository_options(
     ];
     let mut options = Vec::from_iter(fixed.map(|(name, value)| (name, value.to_owned())));
     options.push(("lock-path", private.join("locks").display().to_string()));
+    if let Some(passphrase) = &store.passphrase {
+        options.push(("repo1-cipher-type", "aes-256-cbc".to_owned()));
+        // Without this option, pgBackRest refuses to touch the store.
+        options.extend((!passphrase.is_empty()).then(|| ("repo1-cipher-pass", passphrase.clone())));
+    }
     match store.url.strip_prefix("file://") {
         Some(directory) => {
             options
@@ -149,6 +154,13 @@ impl PgBackRestRunner {
         settings: &DatabaseNodeSettings,
         store: &BackupRepositoryConnection,
     ) -> Result<PgBackRestRunner, String> {
+        if store.passphrase.as_deref() == Some("") {
+            return Err(
+                "this node cannot read the volume's passphrase: remove the volume, and add \
+                it with its `passphrase`"
+                    .to_owned(),
+            );
+        }
         let program = find_pgbackrest(settings)?;
         let private =
             tempfile::tempdir_in(parent).map_err(format_path_error("write to", parent))?;

@@ -174,14 +174,14 @@ class Site:
         file.write_text(f"{others}\ndatabases: {json.dumps(databases, default=str)}\n")
         node.process.send_signal(signal.SIGHUP)
 
-    def add_directory_store(self, name="depot"):
+    def add_directory_store(self, name="depot", **more):
         """Adds a remote volume that is a directory of all nodes, and returns that directory."""
         need("pgbackrest")
         folder = self.disks / name
         folder.mkdir(exist_ok=True)
         folder.chmod(0o777)
         volume = {"remote_volume_name": name, "vol_type": "file", "url": f"file://{folder}"}
-        self.cluster.output("remote_volume_add", volume)
+        self.cluster.output("remote_volume_add", volume | more)
         return folder
 
     def signal_node(self, node, number):

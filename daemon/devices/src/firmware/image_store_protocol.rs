@@ -117,6 +117,9 @@ pub struct RemoteVolumeConfig {
     pub region: Option<String>,
     /// The server's CA certificate, PEM.
     pub authority: Option<String>,
+    /// Whether the volume has a `passphrase`, which is sealed beside these fields.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub encrypted: bool,
 }
 
 /// The region that a URL of Amazon's S3 names, such as `https://BUCKET.s3.eu-west-1.amazonaws.com`.

@@ -21,6 +21,7 @@ const ID: &str = AddArgs::remote_volume_id.name;
 /// The lowest id of a remote volume. ConfD, the Exasol daemon whose API these jobs are compatible
 /// with, uses the same value.
 const FIRST_ID: u32 = 10_000;
+const PASSPHRASE_CHARS_MIN: usize = 12;
 
 const MODIFY: Declaration =
     Declaration { group: "storage", since_level: feature_level::FIRMWARE, ..Declaration::MODIFY };
@@ -65,6 +66,8 @@ params! { struct AddArgs<'a> {
     region: Option<&'a str> = optional(Line);
     /// the CA certificate for the server, in PEM format (default: the system's CA certificates)
     authority: Option<&'a str> = optional(Text);
+    /// encrypts the backups of databases; keep a copy outside the cluster (default: none)
+    passphrase: Option<&'a str> = optional(Line).with_secrecy(Redaction::Password);
     owner: Option<&'a Value> = IGNORED;
     allowed_users: Option<&'a Value> = IGNORED;
     labels: Option<&'a Value> = IGNORED;
@@ -90,7 +93,7 @@ pub(crate) static INFO: Job = Job {
         name: "remote_volume_info",
         kind: Kind::Read,
         summary: "Show a remote volume",
-        description: "Returns `{name, id, type, url, credential, region, authority}`.",
+        description: "Returns `{name, id, type, url, credential, region, authority, encrypted}`.",
         locks: no_locks,
         ..SINGLE_VOLUME
     },
@@ -177,7 +180,10 @@ async fn remote_volume_state(run: Run) -> Result<Value, JobError> {
 }
 
 async fn remote_volume_remove(run: Run) -> Result<Value, JobError> {
-    let (name, _) = find_volume(&run.state(), run.params())?;
+    let (name, volume) = find_volume(&run.state(), run.params())?;
+    if volume.encrypted {
+        run.warn("the cluster forgets the passphrase, without which no backup there can be read");
+    }
     run.depend_on(&path(&["databases"]));
     for (database, resolved) in config::databases(&run.state()) {
         if let Some(mut archive) = resolved.config.archive.filter(|it| it.volume == name) {
@@ -226,7 +232,23 @@ fn volume_from_params(
         .map(str::to_owned)
         .map(|name| find_entry(&credentials, ("credential", "credential"), &name))
         .transpose()?;
+    // pgBackRest's file of options cannot hold blanks at the ends of a value.
+    let is_usable = |text: &str| {
+        text.chars().count() >= PASSPHRASE_CHARS_MIN
+            && text == text.trim()
+            && !text.contains(char::is_control)
+    };
     let rules = [
+        (
+            args.passphrase.is_none_or(is_usable),
+            "passphrase",
+            "give at least 12 characters, with no blank at either end",
+        ),
+        (
+            args.passphrase.is_none() || state.feature_level >= feature_level::STORE_PASSPHRASES,
+            "passphrase",
+            "older nodes would not encrypt; finish the upgrade first",
+        ),
         (["s3", "file"].contains(&kind.as_str()), "vol_type", "this version knows s3 and file"),
         (
             is_valid_volume_url(&kind, &url),
@@ -256,6 +278,7 @@ fn volume_from_params(
             credential,
             region: args.region.map(str::to_owned),
             authority: args.authority.map(str::to_owned),
+            encrypted: args.passphrase.is_some(),
         },
     ))
 }
@@ -279,5 +302,8 @@ async fn remote_volume_add(run: Run) -> Result<Value, JobError> {
         run.set_secret(&at.child("secret"), &secret)?;
     }
     run.set_config(&path(&[SECTION, &name]), merge_patch(None, &json!(volume)))?;
+    if let Some(passphrase) = args.passphrase {
+        run.set_secret(&path(&[SECTION, &name, "passphrase"]), &passphrase.into())?;
+    }
     Ok(json!({"name": name, "id": volume.id}))
 }

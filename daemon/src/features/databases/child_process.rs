@@ -73,11 +73,16 @@ pub fn backup_store_with_keys(
     };
     let missing = || ("missing".to_owned(), "missing".to_owned());
     let url = text("url")?;
+    let passphrase = ["remote_volumes", name, "passphrase"];
     Some(BackupRepositoryConnection {
         region: text("region").or_else(|| region_in_url(&url).map(str::to_owned)),
         url,
         authority: text("authority"),
         keys: entry.string_field("credential").map(|name| open_keys(name).unwrap_or_else(missing)),
+        passphrase: state
+            .config
+            .get_by_segments(&passphrase)
+            .map(|_| decrypt_secret(engine, state, &passphrase).unwrap_or_default()),
     })
 }
 
