@@ -218,12 +218,13 @@ pub fn find_job(name: &str) -> Option<&'static Job> {
 
 /// Finds a job, including the internal ones that no caller starts by name.
 pub fn find_public_or_internal_job(name: &str) -> Option<&'static Job> {
-    use crate::firmware::{device_claim, device_repin};
+    use crate::firmware::{device_claim, device_repin, firmware_image_add};
     let unlisted = [
         &crate::users::user_init::USER_INIT,
         &crate::users::external::SYNC,
         &device_claim::JOB,
         &device_repin::JOB,
+        &firmware_image_add::JOB,
         &crate::database::db_set::JOB,
         &crate::storage::data_volume_jobs::SET,
     ];

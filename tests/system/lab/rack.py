@@ -65,6 +65,12 @@ class Rack:
     def load(self, source="", **params):
         return self.cluster.output("firmware_image_load", self.call(source, **params))
 
+    def load_partly(self, source="", **params):
+        """The output of a load that refuses some images, and keeps the others."""
+        result = self.cluster.exec("firmware_image_load", self.call(source, **params))
+        assert result.name == "FAILED" and {*result.output["added"]} <= {*self.images()}, result
+        return result.output
+
     def refusal(self, source="", **params):
         """The reason for which a load adds nothing."""
         before = self.images()

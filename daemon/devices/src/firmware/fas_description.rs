@@ -2,6 +2,8 @@
 
 use serde_json::{Map, Value, json};
 
+/// The seconds between two looks at a BMC, unless the device says otherwise.
+const LOOK_S: u64 = 30;
 /// Words in a target's name, and the component that each one means. The first match wins.
 const COMPONENTS: [(&str, &str); 5] =
     [("bmc", "bmc"), ("ilo", "bmc"), ("bios", "bios"), ("rom", "bios"), ("cpld", "cpld")];
@@ -21,6 +23,10 @@ pub fn convert(mut keys: Map<String, Value>) -> (Value, Vec<String>) {
     let fields = take_fields(&mut keys);
     keys.extend(mistyped);
     let mut warnings = Vec::new();
+    let interval = keys.keys().find(|key| key.eq_ignore_ascii_case("pollingSpeedSeconds")).cloned();
+    if interval.and_then(|key| keys.remove(&key)).is_some_and(|seconds| seconds != LOOK_S) {
+        warnings.push("pollingSpeedSeconds is ignored; a device's `look_s` sets that".to_owned());
+    }
     if !keys.is_empty() {
         let names = Vec::from_iter(keys.keys().map(String::as_str));
         warnings.push(format!("these keys are ignored: {}", names.join(", ")));

@@ -32,6 +32,16 @@ pub struct FirmwareManifestEntry {
     pub warnings: Vec<String>,
 }
 
+/// Whether a file is JSON of another kind, as opposed to a description with a fault.
+pub fn is_other_json(bytes: &[u8]) -> bool {
+    let keys = ["component", "file", "fileName", "firmwareVersion", "fits"];
+    serde_json::from_str(&tiebeam_proto::pem::text(bytes)).is_ok_and(|all: Value| {
+        let all = all.get("images").unwrap_or(&all);
+        let entries = all.as_array().map_or(std::slice::from_ref(all), Vec::as_slice);
+        !entries.iter().any(|entry| keys.iter().any(|key| entry.get(key).is_some()))
+    })
+}
+
 /// Parses a JSON file that contains one firmware image description or a list of them.
 ///
 /// # Errors

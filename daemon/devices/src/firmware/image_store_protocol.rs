@@ -178,14 +178,20 @@ pub struct DellCatalogImportOptions {
 pub struct FirmwareImportResult {
     /// The name and fields of each imported image, including the field `file`.
     pub images: Vec<(String, Value)>,
+    /// The positions in `images` of those whose description gives no name.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unnamed: BTreeSet<usize>,
+    /// What to try if no image was found.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub advice: Option<String>,
     /// The reason why each rejected file was not imported, by file name.
     pub refused: BTreeMap<String, String>,
     /// Whether nothing was imported, because the source is a catalog and the request has no
     /// selection.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_selection: bool,
-    /// The number of catalog components that were not selected; `None` if the source is not a
-    /// catalog.
+    /// The number of files that describe no firmware, and of a catalog's components that were not
+    /// selected. A catalog and a yum repository always have it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skipped: Option<u64>,
     /// The packages of a catalog that a dry run would load.

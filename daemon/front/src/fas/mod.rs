@@ -167,7 +167,11 @@ fn untranslated(method: &str, path: &[&str]) -> ApiHttpError {
         ("DELETE", ["actions", _]) => {
             "a record cannot be deleted; job_cancel, or DELETE of its /instance, aborts an action"
         }
-        ("POST", ["images"]) | (_, ["loader", ..]) => "use the job firmware_image_load",
+        ("POST", ["images"]) => "use the job firmware_image_load",
+        (_, ["loader", ..]) => {
+            "use the job firmware_image_load, as in \
+            `tiebeam firmware image load https://…/repodata/repomd.xml`"
+        }
         ("PUT", ["images", _]) => "use the job firmware_image_set",
         ("DELETE", ["images", _]) => "use the job firmware_image_delete",
         _ => {

@@ -6,10 +6,12 @@
 
 use super::{dell_catalog_selection, image_replicas, shared_job_params};
 use crate::devices::probe_requests;
+use crate::framework::environment::{ChildJobOptions, ChildJobRequest};
 use crate::framework::params::{Strings, params};
 use crate::{Job, JobError, Run};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::State;
 use tiebeam_core::config::path::path;
 use tiebeam_core::job::declaration::{Declaration, Params};
@@ -56,11 +58,11 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "firmware_image_load",
         summary: "Load firmware images",
-        description: "Reads a Dell catalog, an HPE fwpkg, a zip file, an rpm or a JSON \
-            description, or all such files in a directory. A bare image file requires \
-            `image` and `fields`. From a catalog, the job loads the packages that fit a \
-            registered device. Returns `{added, known, refused}`, plus `skipped` for a \
-            catalog.",
+        description: "Reads a Dell catalog, a yum repository's repomd.xml, an HPE fwpkg, a zip \
+            file, an rpm or a JSON description, or all such files in a directory. A bare image \
+            file requires `image` and `fields`. From a catalog, the job loads the packages that \
+            fit a registered device. If it refuses an image, it keeps the others and fails. \
+            Returns `{added, known, refused, skipped}`.",
         params: Args::PARAMS,
         has_preview: true,
         examples: &[r#"{"from": "r750-2026-10.zip"}"#],
@@ -257,43 +259,98 @@ fn warn_of_lost_limits(run: &Run, loaded: &mut FirmwareImportResult) -> Result<(
     Ok(())
 }
 
+/// What a load makes of the images that it has found.
+#[derive(Default, Serialize, Deserialize)]
+struct Sorted {
+    added: Params,
+    known: Vec<String>,
+    refused: BTreeMap<String, String>,
+}
+
+/// The names for an image whose description gives none, in the order in which they are tried.
+fn derived_names(name: &str, image: &FirmwareImageMetadata) -> [String; 3] {
+    let version = image.version.replace(|c: char| !c.is_ascii_alphanumeric() && c != '.', "-");
+    let longer = |end: String| format!("{name:.*}-{end}", 62 - end.len());
+    [
+        name.to_owned(),
+        longer(format!("{version:.30}")),
+        longer(format!("{version:.30}-{:.8}", image.file.sha256)),
+    ]
+}
+
+/// Also gives each new image in `loaded` its final name.
+fn sort_images(run: &Run, loaded: &mut FirmwareImportResult) -> Result<Sorted, JobError> {
+    let stored = images_from_config(&run.state().config);
+    let mut added = FirmwareImagesByName::new();
+    let mut sorted = Sorted { refused: loaded.refused.clone(), ..Sorted::default() };
+    for (at, (name, fields)) in loaded.images.iter_mut().enumerate() {
+        Args::read(run.params()).tag.into_iter().for_each(|tag| fields["tags"] = json!([tag]));
+        let image = FirmwareImageMetadata::parse(fields)?;
+        if let Some(other) = find_duplicate_image(name, &image, &stored, &added) {
+            sorted.known.push(other.clone());
+            continue;
+        }
+        let count = if loaded.unnamed.contains(&at) { usize::MAX } else { 1 };
+        let mut names = derived_names(name, &image).into_iter().take(count);
+        let free = names.find(|name| !stored.contains_key(name) && !added.contains_key(name));
+        let free = free.ok_or_else(|| format!("another image has the name {name}"));
+        match free.and_then(|it| check_name("name", &it).map_err(|error| error.message).and(Ok(it)))
+        {
+            Ok(free) => {
+                *name = free;
+                sorted.added.insert(name.clone(), fields.clone());
+                added.insert(name.clone(), image);
+            }
+            Err(why) => drop(sorted.refused.insert(image.file.name, why)),
+        }
+    }
+    Ok(sorted)
+}
+
+/// Stores the new images of a load that will fail.
+async fn keep_despite_failure(run: &Run, mut sorted: Sorted) -> Result<Sorted, JobError> {
+    sorted = run.memoize_across_reruns("sorted", async { Ok(sorted) }).await?;
+    let charged_permit = run.environment().own_job().and_then(|job| job.record.permit());
+    let options = ChildJobOptions { charged_permit, ..ChildJobOptions::default() };
+    let params = json!({"images": sorted.added});
+    let child = ChildJobRequest::for_config_write("firmware_image_add", params, &options);
+    if !sorted.added.is_empty() {
+        run.run_child_job_or_decline(child).await?;
+    }
+    Ok(sorted)
+}
+
 async fn firmware_image_load(run: Run) -> Result<Value, JobError> {
-    let args = Args::read(run.params());
     let mut loaded = run.memoize_across_reruns("loaded", import_and_replicate(&run)).await?;
     warn_of_lost_limits(&run, &mut loaded)?;
     if run.is_action_dry_run() {
+        loaded.refused = sort_images(&run, &mut loaded)?.refused;
         return dry_run_output(loaded);
     }
-    let FirmwareImportResult { images: found, mut refused, skipped, .. } = loaded;
     run.acquire_lock(PathLock::write("firmware/images")).await?;
     let at = path(&["firmware", "images"]);
     run.depend_on(&at);
-    let stored = images_from_config(&run.state().config);
-    let mut added = FirmwareImagesByName::new();
-    let mut known = Vec::new();
-    for (name, mut fields) in found {
-        args.tag.into_iter().for_each(|tag| fields["tags"] = json!([tag]));
-        let image = FirmwareImageMetadata::parse(&fields)?;
-        if let Some(other) = find_duplicate_image(&name, &image, &stored, &added) {
-            known.push(other.clone());
-        } else if let Err(error) = check_name("name", &name) {
-            refused.insert(image.file.name, error.message);
-        } else if stored.contains_key(&name) || added.contains_key(&name) {
-            refused.insert(image.file.name, format!("another image has the name {name}"));
-        } else {
-            run.set_config(&at.child(&name), fields)?;
-            added.insert(name, image);
-        }
+    let mut sorted = sort_images(&run, &mut loaded)?;
+    if !sorted.refused.is_empty() {
+        sorted = Box::pin(keep_despite_failure(&run, sorted)).await?;
     }
+    let Sorted { added, known, refused } = sorted;
     let mut output =
         json!({"added": Vec::from_iter(added.keys()), "known": known, "refused": refused});
-    skipped.into_iter().for_each(|count| output["skipped"] = json!(count));
-    if added.is_empty() && known.is_empty() {
-        let first = refused.first_key_value().map(|(file, why)| format!(". {file}: {why}"));
-        let unfit =
-            skipped.map(|_| ". No package fits a registered device; see `models`".to_owned());
-        let text = format!("no image was found{}", first.or(unfit).unwrap_or_default());
-        return Err(JobError::Partly { outcome: Outcome::Failed, text, output });
-    }
-    Ok(output)
+    loaded.skipped.into_iter().for_each(|count| output["skipped"] = json!(count));
+    let first = refused.first_key_value().map(|(file, why)| format!("{file}: {why}"));
+    let text = match (first, added.len() + known.len()) {
+        (first, 0) => {
+            let cause = first.or(loaded.advice).map(|cause| format!(". {cause}"));
+            format!("no image was found{}", cause.unwrap_or_default())
+        }
+        (Some(first), kept) => format!("{} refused, and {kept} kept. {first}", refused.len()),
+        (None, _) => {
+            for (name, fields) in added {
+                run.set_config(&at.child(&name), fields)?;
+            }
+            return Ok(output);
+        }
+    };
+    Err(JobError::Partly { outcome: Outcome::Failed, text, output })
 }

@@ -16,6 +16,7 @@ pub mod device_repin;
 pub mod device_return;
 pub mod firmware_flash;
 pub mod firmware_full_update;
+pub mod firmware_image_add;
 pub mod firmware_image_delete;
 pub mod firmware_image_load;
 pub mod firmware_image_set;

@@ -14,14 +14,9 @@ const DEPTH_MAX: usize = 32;
 /// tenth of this limit.
 const CHILD_BYTES_MAX: u64 = 8 << 20;
 
-/// Opens a file as UTF-8 text. The file may be gzip-compressed, and may be UTF-16 with a byte order
-/// mark.
+/// Opens a file as UTF-8 text. The file may be compressed, and may be UTF-16 with a byte order mark.
 fn open_as_text(path: &Path) -> std::io::Result<impl BufRead> {
-    let mut file = BufReader::new(std::fs::File::open(path)?);
-    let bytes: Box<dyn Read> = match file.fill_buf()? {
-        [0x1f, 0x8b, ..] => Box::new(flate2::bufread::MultiGzDecoder::new(file)),
-        _ => Box::new(file),
-    };
+    let bytes = super::unpack_archive::decompress(BufReader::new(std::fs::File::open(path)?))?;
     Ok(BufReader::new(DecodeReaderBytes::new(bytes.take(FILE_BYTES_MAX))))
 }
 

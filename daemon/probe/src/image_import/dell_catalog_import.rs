@@ -2,7 +2,7 @@
 //! file that fails is rejected without affecting the others.
 
 use super::image_source::FirmwareImportSource;
-use super::{add_image, catalog_xml, split_path, unpack_archive};
+use super::{PACKAGES_MAX, add_image, catalog_xml, split_path, unpack_archive};
 use md5::{Digest, Md5};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -17,9 +17,6 @@ use tiebeam_devices::firmware::image_store_protocol::{
 };
 use tiebeam_proto::canonical::hex;
 
-/// Maximum number of images in one import. Each image's metadata is replicated through the raft log
-/// and must fit into the cluster configuration.
-const PACKAGES_MAX: usize = 500;
 const LINUX_ONLY: &str = "its packages are for Linux, and an iDRAC needs those for Windows \
     (.EXE); export the repository with the Windows bundle";
 
@@ -112,6 +109,7 @@ impl DellFirmwareCatalog<'_> {
             ));
         }
         *loaded.skipped.get_or_insert(0) += count - packages.len() as u64;
+        loaded.advice = Some("No package fits a registered device; see `models`".to_owned());
         if has_linux && !has_usable {
             return Err(LINUX_ONLY.to_owned());
         }

@@ -1,10 +1,8 @@
 //! Loads one of HPE's `.fwpkg` packages.
 
+use super::described_images::{default_image_name, read_description_file};
 use super::image_source::FirmwareImportSource;
-use super::{
-    add_image, default_image_name, import_from_json_description, read_description_file,
-    unpack_archive,
-};
+use super::{LeftOut, add_image, import_from_json_description, unpack_archive};
 use serde_json::Value;
 use std::path::Path;
 use tiebeam_devices::firmware::hpe_fwpkg;
@@ -37,7 +35,8 @@ pub async fn import_fwpkg(
         // The sidecar is not in HPE's format, so treat it as an image description written by the
         // operator.
         (Ok(sidecar), _) => {
-            return import_from_json_description(source, name, &sidecar, loaded).await;
+            let read = import_from_json_description(source, name, &sidecar, loaded).await;
+            return read.map_err(LeftOut::into_reason);
         }
         (Err(_), Some((zip, names))) => {
             let inner = names.iter().find(|name| name.eq_ignore_ascii_case(INNER_DESCRIPTION));
@@ -63,6 +62,7 @@ pub async fn import_fwpkg(
         let name = default_image_name(file, nth, count);
         loaded.warn(&name, payload.warning);
         add_image(loaded, name, payload.fields, &image)?;
+        loaded.unnamed.insert(loaded.images.len() - 1);
     }
     Ok(())
 }

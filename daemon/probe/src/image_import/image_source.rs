@@ -133,7 +133,7 @@ impl FirmwareImportSource {
         spool.finish(name).map_err(failed)
     }
 
-    /// The names of the files directly in a folder.
+    /// The names of the files directly in a folder. Those of its subdirectories end with `/`.
     pub async fn list_directory(&self, prefix: &str) -> Result<Vec<String>, String> {
         match self {
             FirmwareImportSource::Empty
@@ -147,7 +147,10 @@ impl FirmwareImportSource {
                     .map_err(|error| format!("{prefix}: {error}"))?;
                 Ok(entries
                     .flatten()
-                    .map(|one| format!("{prefix}{}", one.file_name().display()))
+                    .map(|one| {
+                        let end = if one.path().is_dir() { "/" } else { "" };
+                        format!("{prefix}{}{end}", one.file_name().display())
+                    })
                     .collect())
             }
             FirmwareImportSource::Bucket(client, at) => {
@@ -180,6 +183,7 @@ async fn list_bucket_keys(
         );
         let page = page.map_err(|error| format!("the bucket's list cannot be read: {error}"))?;
         keys.extend(page.contents.into_iter().map(|object| object.key));
+        keys.extend(page.common_prefixes.into_iter().map(|folder| folder.prefix));
         token = page.next_continuation_token;
         if token.is_none() {
             return Ok(keys);

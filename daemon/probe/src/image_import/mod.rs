@@ -6,19 +6,21 @@
 
 pub mod catalog_xml;
 mod dell_catalog_import;
+mod described_images;
 mod hpe_fwpkg;
 mod image_source;
 mod spool_writer;
 mod unpack_archive;
+mod yum_repository;
 
 use dell_catalog_import::DellFirmwareCatalog;
+use described_images::{import_archive, import_from_json_description};
 use image_source::FirmwareImportSource;
 use rustix::process::{Resource, Rlimit, setrlimit};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use tiebeam_devices::firmware::image::FirmwareImageFileInfo;
-use tiebeam_devices::firmware::image_description_parser::{self, FirmwareManifestEntry};
 use tiebeam_devices::firmware::image_store_protocol::{
     FirmwareImportRequest, FirmwareImportResult,
 };
@@ -26,8 +28,41 @@ use tiebeam_devices::firmware::image_store_protocol::{
 /// Memory limit of this process. A compressed archive declares the size of its decompression
 /// dictionary, so it could demand a huge allocation.
 const MEMORY_BYTES_MAX: u64 = 2 << 30;
-/// Maximum size of a description file, which needs a few hundred bytes for each image.
-const DESCRIPTION_BYTES_MAX: u64 = 1 << 20;
+/// Maximum number of packages in one import. Each image's metadata is replicated through the raft
+/// log and must fit into the cluster configuration.
+const PACKAGES_MAX: usize = 500;
+
+/// Why a file has given no image.
+enum LeftOut {
+    /// It has an image, or may have one.
+    Refused(String),
+    /// It is whole, and describes no firmware.
+    NoFirmware(String),
+}
+
+impl From<String> for LeftOut {
+    fn from(why: String) -> LeftOut {
+        LeftOut::Refused(why)
+    }
+}
+
+impl LeftOut {
+    fn into_reason(self) -> String {
+        let (LeftOut::Refused(why) | LeftOut::NoFirmware(why)) = self;
+        why
+    }
+}
+
+/// Notes a file that the caller has not named by itself.
+fn note_left_out(loaded: &mut FirmwareImportResult, name: &str, why: LeftOut) {
+    match why {
+        LeftOut::Refused(why) => drop(loaded.refused.insert(name.to_owned(), why)),
+        LeftOut::NoFirmware(why) => {
+            *loaded.skipped.get_or_insert(0) += 1;
+            loaded.advice.get_or_insert(format!("{name}: {why}"));
+        }
+    }
+}
 
 /// Reads an [`FirmwareImportRequest`] from standard input, and prints a
 /// `Result<FirmwareImportResult, String>` as JSON.
@@ -58,12 +93,13 @@ async fn import_images(request: &FirmwareImportRequest) -> Result<FirmwareImport
     let mut loaded = FirmwareImportResult::default();
     let is_folder = split_path(&request.from).1.is_empty();
     let names = if is_folder {
-        list_package_files(&source, &request.from).await?
+        list_package_files(&source, &request.from, &mut loaded).await?
     } else {
         vec![request.from.clone()]
     };
     if request.bare.is_none()
         && request.selection.is_none()
+        && !yum_repository::is_index(&request.from)
         && names.iter().any(|n| dell_catalog_import::has_xml_extension(n))
     {
         return Ok(FirmwareImportResult { needs_selection: true, ..loaded });
@@ -71,10 +107,13 @@ async fn import_images(request: &FirmwareImportRequest) -> Result<FirmwareImport
     for name in &names {
         let read = match fetch_file_or_repository(request, &source, name).await {
             Err(why) if !is_folder => return Err(why),
-            Err(why) => Err(why),
+            Err(why) => Err(why.into()),
             Ok(opened) => import_file(request, &source, name, opened, &mut loaded).await,
         };
-        loaded.refused.extend(read.err().map(|why| (split_path(name).1.to_owned(), why)));
+        if let Err(why) = read {
+            let why = if is_folder { why } else { why.into_reason().into() };
+            note_left_out(&mut loaded, split_path(name).1, why);
+        }
         if loaded.needs_selection {
             return Ok(FirmwareImportResult {
                 needs_selection: true,
@@ -89,15 +128,21 @@ async fn import_images(request: &FirmwareImportRequest) -> Result<FirmwareImport
 async fn list_package_files(
     source: &FirmwareImportSource,
     folder: &str,
+    loaded: &mut FirmwareImportResult,
 ) -> Result<Vec<String>, String> {
     let mut names = source.list_directory(folder).await?;
+    names.sort();
+    let below = names.iter().filter(|name| name.ends_with('/') && *name != folder);
+    let below = Vec::from_iter(below.map(|name| tiebeam_devices::check::sanitize_line(name)));
+    loaded.advice = (!below.is_empty()).then(|| {
+        format!("Subdirectories are not read; name one of them: {:.300}", below.join(", "))
+    });
     let packages = names.iter().filter(|name| extension(name) == "fwpkg");
     let sidecars = Vec::from_iter(packages.map(|name| hpe_fwpkg::sidecar_name(name)));
     names.retain(|name| {
         let is_package = ["fwpkg", "json", "rpm", "zip"].contains(&extension(name).as_str());
         dell_catalog_import::is_catalog_name(name) || is_package && !sidecars.contains(name)
     });
-    names.sort();
     // Skip `catalog.xml.gz` if the folder also has the uncompressed `catalog.xml`.
     names.dedup_by(|later, first| {
         dell_catalog_import::has_xml_extension(first) && later.trim_end_matches(".gz") == first
@@ -147,7 +192,7 @@ async fn import_file(
     name: &str,
     opened: FirmwareFileOrRepository,
     loaded: &mut FirmwareImportResult,
-) -> Result<(), String> {
+) -> Result<(), LeftOut> {
     let file = match opened {
         FirmwareFileOrRepository::File(file) => file,
         FirmwareFileOrRepository::Repository(zip, inner) => {
@@ -158,16 +203,19 @@ async fn import_file(
                 path: Path::new(&file.sha256),
                 origin: name,
             };
-            return import_catalog(request, &catalog, loaded).await;
+            return Ok(import_catalog(request, &catalog, loaded).await?);
         }
     };
     if let Some((image, fields)) = request.bare.clone() {
-        return add_image(loaded, image, fields, &file);
+        return Ok(add_image(loaded, image, fields, &file)?);
+    }
+    if yum_repository::is_index(name) {
+        return Ok(yum_repository::import(source, name, &file, loaded).await?);
     }
     if dell_catalog_import::has_xml_extension(name) {
         let catalog =
             DellFirmwareCatalog { source, name, path: Path::new(&file.sha256), origin: name };
-        return import_catalog(request, &catalog, loaded).await;
+        return Ok(import_catalog(request, &catalog, loaded).await?);
     }
     // Over plain HTTP, fetch only the requested file, and no catalog or JSON description beside it.
     // Without TLS, only a file with a known checksum can be trusted, and only the requested file
@@ -175,7 +223,7 @@ async fn import_file(
     let nearby = if name.starts_with("http://") { &FirmwareImportSource::Empty } else { source };
     match extension(name).as_str() {
         "json" => import_from_json_description(nearby, name, &file, loaded).await,
-        "fwpkg" => hpe_fwpkg::import_fwpkg(nearby, name, &file, loaded).await,
+        "fwpkg" => Ok(hpe_fwpkg::import_fwpkg(nearby, name, &file, loaded).await?),
         "exe" => import_dell_package(request, source, name, &file, loaded).await,
         _ => import_archive(&file, loaded),
     }
@@ -203,7 +251,7 @@ async fn import_dell_package(
     name: &str,
     file: &FirmwareImageFileInfo,
     loaded: &mut FirmwareImportResult,
-) -> Result<(), String> {
+) -> Result<(), LeftOut> {
     let mut catalogs = request.known_catalogs.clone();
     let folders = name.rmatch_indices('/').map(|(at, _)| &name[..=at]).chain([""]);
     for folder in folders {
@@ -245,82 +293,4 @@ fn add_image(
     fields["file"] = json!(file);
     loaded.images.push((name, fields));
     Ok(())
-}
-
-fn read_description_file(file: &FirmwareImageFileInfo) -> Result<Vec<u8>, String> {
-    if file.bytes > DESCRIPTION_BYTES_MAX {
-        return Err("a description has at most 1 MiB".to_owned());
-    }
-    std::fs::read(&file.sha256).map_err(|error| error.to_string())
-}
-
-/// Derives an image's name from its file name, for use if the JSON description of the image gives
-/// no name. If the description lists several images (`count`), the image's number `nth` is
-/// appended.
-fn default_image_name(file: &FirmwareImageFileInfo, nth: usize, count: usize) -> String {
-    let stem = file.name.rsplit_once('.').map_or("", |(stem, _)| stem);
-    let stem = stem.replace(|c: char| !c.is_ascii_alphanumeric() && !"._".contains(c), "-");
-    if count == 1 { format!("{stem:.63}") } else { format!("{stem:.58}-{nth}") }
-}
-
-/// Parses a JSON file that describes firmware images. Returns each description with the name of its
-/// image.
-fn parse_description_file(
-    file: &FirmwareImageFileInfo,
-) -> Result<Vec<(String, FirmwareManifestEntry)>, String> {
-    let all = image_description_parser::parse_image_descriptions(&read_description_file(file)?)?;
-    all.iter().try_for_each(|one| unpack_archive::check_relative_path(&one.file))?;
-    let count = all.len();
-    let named = |(nth, one): (usize, FirmwareManifestEntry)| {
-        (one.name.clone().unwrap_or_else(|| default_image_name(file, nth, count)), one)
-    };
-    Ok((1..).zip(all).map(named).collect())
-}
-
-async fn import_from_json_description(
-    source: &FirmwareImportSource,
-    name: &str,
-    file: &FirmwareImageFileInfo,
-    loaded: &mut FirmwareImportResult,
-) -> Result<(), String> {
-    for (image, FirmwareManifestEntry { file, fields, warnings, .. }) in
-        parse_description_file(file)?
-    {
-        loaded.warn(&image, warnings);
-        add_image(
-            loaded,
-            image,
-            fields,
-            &source.fetch_file(&format!("{}{file}", split_path(name).0)).await?,
-        )?;
-    }
-    Ok(())
-}
-
-fn import_archive(
-    file: &FirmwareImageFileInfo,
-    loaded: &mut FirmwareImportResult,
-) -> Result<(), String> {
-    let entries = unpack_archive::unpack_package(file)?;
-    // Skip hidden files, because macOS adds a hidden copy of each file to an archive.
-    let describes = |name: &str| extension(name) == "json" && !split_path(name).1.starts_with('.');
-    for (name, entry) in entries.iter().filter(|(name, entry)| describes(name) || entry.is_err()) {
-        let add_one = |(image, entry): (String, FirmwareManifestEntry)| {
-            let FirmwareManifestEntry { file, fields, warnings, .. } = entry;
-            loaded.warn(&image, warnings);
-            let found =
-                entries.get(&format!("{}{}", split_path(name).0, file.trim_start_matches("./")));
-            let found = found.ok_or_else(|| format!("the package lacks {file}"))?;
-            add_image(loaded, image, fields, found.as_ref()?)
-        };
-        let read = entry
-            .clone()
-            .and_then(|file| parse_description_file(&file)?.into_iter().try_for_each(add_one));
-        loaded.refused.extend(read.err().map(|why| (name.clone(), why)));
-    }
-    entries
-        .keys()
-        .any(|name| describes(name))
-        .then_some(())
-        .ok_or_else(|| unpack_archive::NO_DESCRIPTION.to_owned())
 }

@@ -92,12 +92,19 @@ fn open_rpm_payload(mut reader: BufReader<std::fs::File>) -> io::Result<Box<dyn 
         let [_, _, tags, bytes] = head.map(|number| u64::from(u32::from_be_bytes(number)));
         reader.seek_relative((16 * tags + bytes).next_multiple_of(alignment).cast_signed())?;
     }
-    Ok(match reader.fill_buf()?.first() {
-        Some(0x1f) => Box::new(flate2::bufread::GzDecoder::new(reader)),
-        Some(0xfd) => Box::new(lzma_rust2::XzReader::new(reader, false)),
-        Some(0x28) => Box::new(zstd::Decoder::with_buffer(reader)?),
-        Some(b'0') => Box::new(reader),
-        _ => return Err(io::Error::other("its payload is none of gzip, xz and zstd")),
+    match reader.fill_buf()?.first() {
+        Some(0x1f | 0xfd | 0x28 | b'0') => decompress(reader),
+        _ => Err(io::Error::other("its payload is none of gzip, xz and zstd")),
+    }
+}
+
+/// Undoes gzip, xz or zstd. Anything else is passed on as it is.
+pub fn decompress(mut reader: BufReader<std::fs::File>) -> io::Result<Box<dyn Read>> {
+    Ok(match reader.fill_buf()? {
+        [0x1f, 0x8b, ..] => Box::new(flate2::bufread::MultiGzDecoder::new(reader)),
+        [0xfd, b'7', ..] => Box::new(lzma_rust2::XzReader::new(reader, false)),
+        [0x28, 0xb5, ..] => Box::new(zstd::Decoder::with_buffer(reader)?),
+        _ => Box::new(reader),
     })
 }
 

@@ -62,7 +62,7 @@ class Admin:
     def loads_and_plans(self, folder, source):
         files = package(NEW) | package({"BIOS": OLD["BIOS"]}) | {"notes.json": b"{}"}
         write_zip(folder / "r750-2026-10.zip", files)
-        loaded = ["r750-bios-1.15.2", "r750-bios-1.13.2", "`version` is missing"]
+        loaded = ["r750-bios-1.15.2", "r750-bios-1.13.2"]
         self.types(f"exec firmware_image_load from: {source}r750-2026-10.zip", *loaded)
         self.types("exec firmware_status devices: group:web", "web-[01-03]", "newer", "same")
         return self.plans("devices: group:web", "ready 3", "already 1", "health is critical")

@@ -62,13 +62,11 @@ def test_a_bare_file_takes_its_fields_from_the_command_line(site):
     [(write_zip, method) for method in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED)]
     + [(write_rpm, payload) for payload in ("w6.gzdio", "w2.xzdio", "w2T2.xzdio", "w3.zstdio")],
 )
-def test_a_package_gives_its_images_and_names_what_is_wrong(site, name, write, how):
+def test_a_package_gives_its_images_and_nothing_else(site, name, write, how):
     files = described(f"{name}a", size=300_001) | described(f"{name}b")
     write(site.depot / name, files | {"notes.json": b"{}", "README": b"Read me."}, how)
     loaded = load(site, name)
     assert loaded["added"] == [f"{name}a", f"{name}b"]
-    [(file, why)] = loaded["refused"].items()
-    assert file.endswith("notes.json") and "`version` is missing" in why
     for image in loaded["added"]:
         assert_kept(site, image, files[f"{image}.bin"])
     assert not copy_of(site, b"Read me.").exists()
@@ -79,9 +77,15 @@ def test_a_folder_gives_what_lies_directly_in_it(site):
     write_files(folder, described("beside") | {"torn.zip": b"PK\3\4", "notes.txt": b"-"})
     write_files(folder / "deeper", described("deeper"))
     write_zip(folder / "A.ZIP", described("zipped"))
-    loaded = load(site, "all/")
-    assert sorted(loaded["added"]) == ["beside", "zipped"]
-    assert list(loaded["refused"]) == ["torn.zip"]
+    write_zip(folder / "manuals.zip", {"manual.pdf": b"-"})
+    write_files(folder, {"notes.json": b"{}", "typo.json": b'{"file": "beside.bin"}'})
+    result = site.cluster.exec("firmware_image_load", {"from": "all/"})
+    assert result.name == "FAILED" and "2 refused, and 2 kept" in result.description
+    assert (result.output["added"], result.output["skipped"]) == (["beside", "zipped"], 2)
+    assert list(result.output["refused"]) == ["torn.zip", "typo.json"]
+    for name in result.output["refused"]:
+        (folder / name).unlink()
+    assert sorted(load(site, "all/")["known"]) == ["beside", "zipped"]
 
 
 def test_a_description_may_be_a_list(site):
@@ -154,9 +158,17 @@ def test_an_image_is_known_by_its_bytes_or_by_its_release(site):
 
 def test_another_image_does_not_take_a_name_over(site, name):
     write_zip(site.depot / "old.zip", described(name))
-    write_zip(site.depot / "new.zip", described(name, version="3.0"))
     load(site, "old.zip")
-    assert name in refusal(site, "new.zip")
+    for model, wanted in [(name, f"{name}-3.0"), (f"{name}x", f"{name}-3.0-")]:
+        write_zip(
+            site.depot / "new.zip", described(name, model, version="3.0", size=len(model) * 99)
+        )
+        [added] = load(site, "new.zip")["added"]
+        assert added.startswith(wanted) and load(site, "new.zip")["known"] == [added]
+    named = described(name, version="4.0")
+    named[f"{name}.json"] = json.dumps(json.loads(named[f"{name}.json"]) | {"name": name}).encode()
+    write_zip(site.depot / "new.zip", named)
+    assert f"another image has the name {name}" in refusal(site, "new.zip")
     assert stored(site, name)["version"] == "2.0"
 
 
@@ -207,7 +219,7 @@ def test_a_link_in_a_package_is_not_followed(site, name, write):
 def test_no_name_in_a_package_leads_out_of_it(site, name):
     strays = ["../stray", str(site.cluster.folder / "stray")]
     write_zip(site.depot / name, described(name) | dict.fromkeys(strays, b"-"))
-    assert sorted(load(site, name)["refused"]) == strays
+    assert load(site, name)["added"] == [name]
     assert not list(site.cluster.folder.rglob("stray"))
 
 

@@ -161,7 +161,7 @@ def test_a_path_does_not_lead_out_of_the_catalogs_folder(rack, r750, slash):
     stray.attributes["path"] = f"..{slash}{stray.file}"
     rack.put({"export/Catalog.xml": catalog([good, stray]), f"export/{good.path}": good.content})
     rack.put({stray.file: stray.content})
-    refused_alone(rack.load("export/"), good, stray)
+    refused_alone(rack.load_partly("export/"), good, stray)
 
 
 def test_a_missing_package_is_downloaded_only_on_request(rack, r750, https):
@@ -169,7 +169,7 @@ def test_a_missing_package_is_downloaded_only_on_request(rack, r750, https):
     text = catalog([here, there], baseLocation=https.address, baseLocationAccessProtocols="HTTPS")
     rack.put({"Catalog.xml": text, here.path: here.content})
     https.files[there.path] = there.content
-    refused_alone(rack.load(), here, there)
+    refused_alone(rack.load_partly(), here, there)
     assert not https.reads
     assert added(rack, download=True) == names(there)
     assert https.reads == [there.path]
@@ -179,21 +179,21 @@ def test_a_missing_package_is_downloaded_only_on_request(rack, r750, https):
 def test_a_wrong_checksum_refuses_that_file_alone(rack, r750, checksum):
     good, bad = Package(BIOS, "1.15.2", checksum=checksum), Package(IDRAC, "9.0", checksum=checksum)
     rack.put(export([bad, good]) | {bad.path: bad.content[:-1] + bytes([bad.content[-1] ^ 1])})
-    refused_alone(rack.load(), good, bad)
+    refused_alone(rack.load_partly(), good, bad)
 
 
 def test_a_wrong_size_refuses_that_file_alone_and_a_checksum_may_be_in_capitals(rack, r750):
     good, bad = Package(BIOS, "1.15.2"), Package(IDRAC, "9.0", attributes={"size": 1999})
     good.attributes["hashMD5"] = hashlib.md5(good.content).hexdigest().upper()
     rack.put(export([bad, good]))
-    refused_alone(rack.load(), good, bad)
+    refused_alone(rack.load_partly(), good, bad)
 
 
 def test_a_right_md5_does_not_save_a_wrong_sha256(rack, r750):
     wrong = {"hash": "0" * 64, "hashAlgorithm": "SHA256"}
     good, bad = Package(BIOS, "1.15.2"), Package(IDRAC, "9.0", attributes=wrong)
     rack.put(export([bad, good]))
-    refused_alone(rack.load(), good, bad)
+    refused_alone(rack.load_partly(), good, bad)
 
 
 @pytest.mark.parametrize("is_renamed", [False, True], ids=["name", "MD5"])

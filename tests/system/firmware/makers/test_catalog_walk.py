@@ -94,7 +94,7 @@ def test_a_catalog_of_50_mb_gives_the_20_packages_that_fit(tmp_path, https):
         rack.machine(Idrac)
         https.files = MeasuredFiles(files, daemon)
         before, start = peak_mib(daemon), time.monotonic()
-        loaded = rack.load(f"{https.url}/Catalog.xml")
+        loaded = rack.load_partly(f"{https.url}/Catalog.xml")
         print(f"\n{len(text) / 1e6:.1f} MB, 5,000 components: {time.monotonic() - start:.1f} s")
         print(f"daemon: peak {peak_mib(daemon):.0f} MiB, before {before:.0f} MiB")
     assert sorted(loaded["added"]) == sorted(package.image for package in good)

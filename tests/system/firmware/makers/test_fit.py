@@ -133,6 +133,12 @@ def test_each_ignored_key_of_fas_is_named(rack):
     assert "boardRevision" in ignored and "deviceType" not in ignored and "fileName" not in ignored
 
 
+@pytest.mark.parametrize("seconds", [30, 5])
+def test_only_another_polling_speed_than_the_usual_one_is_named(rack, seconds):
+    warnings = fas_warnings(rack, pollingSpeedSeconds=seconds)
+    assert ["look_s" in line for line in warnings] == [True] * (seconds != 30)
+
+
 def test_an_image_of_fas_fits_only_its_device_type(rack):
     node, chassis = (rack.machine(CrayEx, name) for name in ("x3000c0s1b0", "x3000c0b0"))
     labelled, own_word = (

@@ -60,7 +60,7 @@ def test_a_folder_gives_its_packages_and_names_those_that_the_ilo_cannot_flash(r
         "queued.fwpkg": payload(CPLD, "0x31", {"DirectFlashOk": False, "UefiFlashable": True}),
     }
     rack.put({name: fwpkg(each, name.encode()) for name, each in descriptions.items()})
-    loaded = rack.load()
+    loaded = rack.load_partly()
     assert len(loaded["added"]) == 1
     reasons = {file.rpartition("/")[2]: why.lower() for file, why in loaded["refused"].items()}
     assert set(reasons) == {"in-host.fwpkg", "queued.fwpkg"}

@@ -19,7 +19,7 @@ def test_a_catalog_vouches_for_its_packages_over_plain_http(rack, http):
     other = Package(BIOS, "2.22.2", ["R640"])
     files = export([good, bad, other], "Catalog.xml.gz")
     http.files = {f"dell/{path}": content for path, content in files.items()}
-    loaded = rack.load(f"{http.url}/dell/Catalog.xml.gz")
+    loaded = rack.load_partly(f"{http.url}/dell/Catalog.xml.gz")
     assert (loaded["added"], len(loaded["refused"])) == ([good.image], 1)
     assert f"dell/{other.path}" not in http.reads
 
