@@ -24,3 +24,6 @@ pub const NEEDS_NO_WAY_BACK: &str = "`no_way_back: true`";
 pub const NO_SUCH_TARGET: &str = "no such target";
 /// In the `why` of a firmware plan's row whose device cannot be updated.
 pub const NO_REDFISH: &str = "no BMC with Redfish";
+
+/// The name of the command by which `device_run` follows a machine's lines.
+pub const LINES_COMMAND: &str = "lines";

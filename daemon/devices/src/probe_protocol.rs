@@ -38,8 +38,14 @@ impl DeviceCredential {
     /// Replaces the decrypted secret in a device's output with `[secret]`, including its
     /// JSON-escaped form.
     pub fn mask_secret(&self, text: &str) -> String {
+        let [escaped, plain] = self.secret_forms();
+        text.replace(&escaped, "[secret]").replace(&plain, "[secret]")
+    }
+
+    /// The secret as JSON escapes it, and as it is.
+    pub fn secret_forms(&self) -> [String; 2] {
         let quoted = Value::from(self.secret.as_str()).to_string();
-        text.replace(&quoted[1..quoted.len() - 1], "[secret]").replace(&self.secret, "[secret]")
+        [quoted[1..quoted.len() - 1].to_owned(), self.secret.clone()]
     }
 }
 

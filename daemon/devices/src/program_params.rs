@@ -43,9 +43,9 @@ impl SiteDefinedDeviceProgram {
         if self.params.is_empty() {
             return Ok(());
         }
-        if !self.acts || self.params.len() > PARAMS_MAX {
+        if !self.is_runnable() || self.params.len() > PARAMS_MAX {
             return Err(format!(
-                "only a program with `acts: true` has them, and at most {PARAMS_MAX}"
+                "only a program with `acts: true` or `reads: lines` has them, and at most {PARAMS_MAX}"
             ));
         }
         let count = |name: &str| self.params.iter().filter(|it| it.name == name).count();

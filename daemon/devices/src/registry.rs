@@ -143,12 +143,32 @@ impl DeviceRegistry {
         deserialize_fields(self.programs.get(name)?).ok()
     }
 
-    /// The names of the site programs that are device actions if `act` is true, or checks if it is
-    /// false.
-    fn program_names(&self, act: bool) -> impl Iterator<Item = &str> {
-        let fitting =
-            self.programs.iter().filter(move |(_, fields)| (fields["acts"] == true) == act);
-        fitting.map(|(name, _)| name.as_str())
+    /// `is_wanted` is told whether a program acts, and whether it reads lines.
+    fn program_names(&self, is_wanted: fn(bool, bool) -> bool) -> impl Iterator<Item = &str> {
+        let programs = self.programs.iter();
+        programs
+            .filter(move |(_, fields)| {
+                is_wanted(fields["acts"] == true, fields["reads"] == "lines")
+            })
+            .map(|(name, _)| name.as_str())
+    }
+
+    fn check_programs(&self) -> impl Iterator<Item = &str> {
+        self.program_names(|acts, reads_lines| !acts && !reads_lines)
+    }
+
+    /// The program of this name, which must be one that `device_run` starts.
+    ///
+    /// # Errors
+    /// Returns an error for `field` if there is no such program.
+    pub fn find_runnable_program(
+        &self,
+        field: &str,
+        name: &str,
+    ) -> Result<SiteDefinedDeviceProgram, RpcError> {
+        let known = self.program_names(|acts, reads_lines| acts || reads_lines);
+        let none = || RpcError::no_such(field, "acting program", name, known);
+        self.find_program(name).filter(SiteDefinedDeviceProgram::is_runnable).ok_or_else(none)
     }
 
     /// The program of this name, which must have `acts: true`.
@@ -160,7 +180,8 @@ impl DeviceRegistry {
         field: &str,
         name: &str,
     ) -> Result<SiteDefinedDeviceProgram, RpcError> {
-        let none = || RpcError::no_such(field, "acting program", name, self.program_names(true));
+        let none =
+            || RpcError::no_such(field, "acting program", name, self.program_names(|acts, _| acts));
         self.find_program(name).filter(|program| program.acts).ok_or_else(none)
     }
 
@@ -175,19 +196,20 @@ impl DeviceRegistry {
         Ok(DeviceActionRequest::Program { program, words })
     }
 
+    /// The built-in checks, and then the site's programs.
+    pub fn check_names(&self) -> impl Iterator<Item = &str> {
+        let built_in = check::kind::SIMPLE_CHECKS.map(|(name, _)| name).into_iter();
+        built_in.chain(["port:N", "df:/PATH", "mount:/PATH"]).chain(self.check_programs())
+    }
+
     /// The check of this name.
     ///
     /// # Errors
     /// The name is neither built in nor a program's.
     pub fn resolve_check(&self, field: &str, name: &str) -> Result<CheckKind, RpcError> {
         let check = CheckKind::from_name(name);
-        if matches!(check, CheckKind::Program(_))
-            && !self.program_names(false).any(|own| own == name)
-        {
-            let built_in = check::kind::SIMPLE_CHECKS.map(|(name, _)| name).into_iter();
-            let known = built_in.chain(["port:N", "df:/PATH", "mount:/PATH"]);
-            let own = self.program_names(false);
-            return Err(RpcError::no_such(field, "check", name, known.chain(own)));
+        if matches!(check, CheckKind::Program(_)) && !self.check_programs().any(|own| own == name) {
+            return Err(RpcError::no_such(field, "check", name, self.check_names()));
         }
         Ok(check)
     }

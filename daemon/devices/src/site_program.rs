@@ -56,15 +56,26 @@ pub enum SiteProgramOutputFormat {
     Number,
     /// One line of plain text.
     Text,
+    /// A log that `device_run` follows. From feature level 25 on.
+    Lines,
 }
 
 /// A program's result, and additional values by name.
 pub type SiteProgramCheckResult = (CheckResult, Map<String, Value>);
 
 impl SiteDefinedDeviceProgram {
+    pub fn reads_lines(&self) -> bool {
+        self.reads == SiteProgramOutputFormat::Lines
+    }
+
+    /// Whether `device_run` starts it. Any other program is a check.
+    pub fn is_runnable(&self) -> bool {
+        self.acts || self.reads_lines()
+    }
+
     /// The timeout in seconds. Checks default to 10, which Nagios plug-ins expect.
     pub fn effective_timeout_s(&self) -> u64 {
-        self.timeout_s.unwrap_or(if self.acts { 600 } else { 10 }).into()
+        self.timeout_s.unwrap_or(if self.is_runnable() { 600 } else { 10 }).into()
     }
 
     /// Validates the constraints that the field types do not express.
@@ -77,8 +88,12 @@ impl SiteDefinedDeviceProgram {
             ("argv", "begin with the program, without a placeholder")
         } else if self.on == SiteProgramRunLocation::Member && !first.starts_with('/') {
             ("argv", "give the program's absolute path, as exec.allow has it")
-        } else if !(1..=if self.acts { 86_400 } else { 50 }).contains(&self.effective_timeout_s()) {
-            ("timeout_s", "give 1 to 50 seconds; with `acts: true` up to 86400")
+        } else if !(1..=if self.is_runnable() { 86_400 } else { 50 })
+            .contains(&self.effective_timeout_s())
+        {
+            ("timeout_s", "give 1 to 50 seconds; with `acts: true` or `reads: lines` up to 86400")
+        } else if self.reads_lines() && (self.acts || self.credential.is_some()) {
+            ("reads", "a program with `reads: lines` has neither `acts` nor `credential`")
         } else if self.rekeys && !self.acts {
             ("rekeys", "only a program with `acts: true` changes keys")
         } else if self.on == SiteProgramRunLocation::Device && self.credential.is_some() {

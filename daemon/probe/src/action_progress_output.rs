@@ -12,3 +12,9 @@ pub type DeviceActionCompletedResult = Result<bool, Failure>;
 pub fn print_progress(line: impl std::fmt::Display) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
+
+/// Like [`print_progress`], for text that has its own line ends.
+pub fn print_text(text: &str) {
+    let mut out = std::io::stdout();
+    let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+}

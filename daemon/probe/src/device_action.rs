@@ -1,10 +1,11 @@
 //! The probe process for one device action. The process reads the request from standard input, and
 //! the job records the process's output.
 
-use crate::action_progress_output::{DeviceActionCompletedResult, print_progress};
+use crate::action_progress_output::{DeviceActionCompletedResult, print_progress, print_text};
 use crate::bmc::{self, BmcOperation};
+use crate::live_output::LiveOutput;
 use crate::power_cycle::MachinePowerController;
-use crate::subprocess::SubprocessOutput;
+use crate::subprocess::{OUTPUT_BYTES_MAX, SubprocessOutput, TAIL_BYTES};
 use crate::{action_deadline, site_program, slurm, ssh, vcenter};
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -13,6 +14,9 @@ use tiebeam_devices::probe_action_request::{
     BMC_RESPONSE_S, DeviceActionRequest, INCOMPLETE, NOT_SENT, PreparedDeviceRequest,
 };
 use tiebeam_devices::site_program::{SiteDefinedDeviceProgram, SiteProgramRunLocation};
+use tokio::signal::unix::{SignalKind, signal};
+
+const LOG_BYTES_MAX: usize = 1 << 20;
 
 /// Executes the request from standard input once.
 pub async fn main() -> ExitCode {
@@ -101,18 +105,45 @@ async fn run_site_program(
         act.grant.clone().unwrap_or(Err("the node does not allow any program to run".to_owned()));
     let grant = grant.map_err(|why| FailureKind::Refused.into_failure(why))?;
     action_deadline::ensure_time_left(program.effective_timeout_s())?;
-    let ended =
-        site_program::run_site_program((program, &grant), &act.target, &act.logins, words).await?;
-    ended.output.lines().chain(ended.errors.lines()).for_each(print_progress);
+    let is_log = program.reads_lines();
+    let head_bytes = if is_log { LOG_BYTES_MAX } else { OUTPUT_BYTES_MAX as usize - TAIL_BYTES };
+    let live = [(); 2].map(|()| LiveOutput::new(head_bytes, print_text));
+    let full = async {
+        tokio::select! { () = live[0].full.notified() => {}, () = live[1].full.notified() => {} }
+    };
+    let flush = |is_complete| live.iter().for_each(|stream| stream.flush(is_complete));
+    let mut stop = signal(SignalKind::terminate())
+        .map_err(|error| FailureKind::Failed.into_failure(format!("no signal handler: {error}")))?;
+    let run =
+        site_program::run_site_program((program, &grant), &act.target, &act.logins, words, &live);
+    let mut run = std::pin::pin!(run);
+    let (ended, was_stopped) = tokio::select! {
+        biased;
+        _ = stop.recv() => {
+            // The program has the signal too. If it ignores that, this process is killed with it.
+            flush(false);
+            (run.await, true)
+        }
+        () = full, if is_log => {
+            print_progress("\n[the lines end here, at their limit of 1 MiB]");
+            return Ok(true);
+        }
+        ended = &mut run => (ended, false),
+    };
+    flush(!was_stopped && ended.as_ref().is_ok_and(|ended| ended.status.is_some()));
+    let ended = ended?;
     let why = match ended.status {
+        _ if is_log && (was_stopped || ended.timed_out) => return Ok(!was_stopped),
+        _ if was_stopped => "the program was stopped".to_owned(),
         Some(0) => return Ok(true),
         Some(status) => format!("exit status {status}"),
         None if ended.timed_out => site_program::timeout_failure(program).why,
         None => "a signal ended the program".to_owned(),
     };
     // ssh exits with 255 when it loses its connection.
-    let is_unsure =
-        program.on == SiteProgramRunLocation::Device && matches!(ended.status, None | Some(255));
+    let is_unsure = !is_log
+        && program.on == SiteProgramRunLocation::Device
+        && matches!(ended.status, None | Some(255));
     print_progress(why + if is_unsure { tiebeam_proto::phrases::MAY_STILL_RUN } else { "" });
     Ok(false)
 }

@@ -181,6 +181,7 @@ impl SingleDeviceCheckRunner<'_> {
                 self.target,
                 &survey.logins,
                 &BTreeMap::new(),
+                &[],
             )
             .await
             {

@@ -21,6 +21,7 @@ mod device_action;
 mod device_checker;
 pub mod http_client;
 mod image_import;
+mod live_output;
 mod net;
 mod parallel_device_poll;
 mod ping;

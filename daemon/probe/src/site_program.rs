@@ -1,5 +1,6 @@
 //! Runs a site-defined program, on the node or on the device.
 
+use crate::live_output::LiveOutput;
 use crate::subprocess::{self, GAP, OUTPUT_BYTES_MAX, SubprocessOutput};
 use crate::{credential_lookup, ssh};
 use serde_json::json;
@@ -22,6 +23,7 @@ pub async fn run_site_program(
     target: &Target,
     logins: &DeviceCredentials,
     placeholders: &BTreeMap<String, String>,
+    live: &[LiveOutput],
 ) -> Result<SubprocessOutput, Failure> {
     let argv: Result<Vec<_>, _> =
         program.argv.iter().map(|word| target.expand_placeholders(word, placeholders)).collect();
@@ -40,17 +42,18 @@ pub async fn run_site_program(
     let limit = Duration::from_secs(program.effective_timeout_s());
     match program.on {
         SiteProgramRunLocation::Device => {
-            let ended = ssh::run_script(
+            let ended = ssh::run_script_live(
                 target,
                 logins,
                 &format!("exec {}", ssh::quote_command_line(&argv)),
                 limit,
+                live,
             )
             .await;
             ended.map_err(|failure| Failure { fault: FailureKind::Skipped, ..failure })
         }
         SiteProgramRunLocation::Member => {
-            run_locally((program, grant), &argv, target, logins, limit).await
+            run_locally((program, grant), &argv, target, logins, limit, live).await
         }
     }
 }
@@ -61,6 +64,7 @@ async fn run_locally(
     target: &Target,
     logins: &DeviceCredentials,
     limit: Duration,
+    live: &[LiveOutput],
 ) -> Result<SubprocessOutput, Failure> {
     let mut command = subprocess::new_command(&grant.program);
     command.args(argv.iter().skip(1)).current_dir("/").env_remove("SSH_AUTH_SOCK").env("HOME", "/");
@@ -68,15 +72,16 @@ async fn run_locally(
         command.uid(uid).gid(gid);
     }
     if program.credential.is_none() {
-        return subprocess::run_with_limits(command, limit, OUTPUT_BYTES_MAX).await;
+        return subprocess::run_and_pass_on(command, limit, OUTPUT_BYTES_MAX, live).await;
     }
     let login = credential_lookup::find_credential(logins, program.credential.as_ref())?;
+    live.iter().for_each(|stream| stream.mask(login));
     let input = json!({
         "device": target.name, "address": target.address.host, "labels": target.labels,
         "user": login.user, "secret": login.secret,
     });
     command.stdin(subprocess::create_memory_file(&format!("{input}\n"))?);
-    let ended = subprocess::run_with_limits(command, limit, OUTPUT_BYTES_MAX).await?;
+    let ended = subprocess::run_and_pass_on(command, limit, OUTPUT_BYTES_MAX, live).await?;
     // A gap may cut through the secret, and no mask finds a part of it.
     let margin = json!(login.secret).to_string().len();
     let mask = |text: &str| {

@@ -1,6 +1,7 @@
 //! Running another program, with a limit on its time and on its output.
 
 use crate::concurrency_limits::with_process_permit;
+use crate::live_output::LiveOutput;
 use rustix::fs::{MemfdFlags, Mode, fchmod, memfd_create};
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::ffi::OsStr;
@@ -15,7 +16,7 @@ use tokio::process::Command;
 /// Maximum bytes of a program's output that are captured per device.
 pub const OUTPUT_BYTES_MAX: u64 = 64 << 10;
 /// The part of that limit which is kept for the end, where a program says why it has failed.
-const TAIL_BYTES: usize = 16 << 10;
+pub(crate) const TAIL_BYTES: usize = 16 << 10;
 /// Stands for the middle of an output that exceeds its limit.
 pub const GAP: &str = "\n[some output is left out]\n";
 /// Time to wait for remaining output after the program exits. A grandchild may keep the pipes open.
@@ -71,9 +72,19 @@ pub fn create_memory_file(content: &str) -> Result<File, Failure> {
 
 /// Runs a program and captures its output. The timeout `limit` starts when the process is spawned.
 pub async fn run_with_limits(
+    command: Command,
+    limit: Duration,
+    bytes_max: u64,
+) -> Result<SubprocessOutput, Failure> {
+    run_and_pass_on(command, limit, bytes_max, &[]).await
+}
+
+/// Like [`run_with_limits`]. If `live` is not empty, it gets standard output and standard error.
+pub(crate) async fn run_and_pass_on(
     mut command: Command,
     limit: Duration,
     bytes_max: u64,
+    live: &[LiveOutput],
 ) -> Result<SubprocessOutput, Failure> {
     with_process_permit(async {
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
@@ -85,8 +96,8 @@ pub async fn run_with_limits(
             ProcessGroupGuard(child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)));
         let mut output = Capture::new(bytes_max);
         let mut errors = Capture::new(OUTPUT_BYTES_MAX);
-        let out = output.read(child.stdout.take());
-        let err = errors.read(child.stderr.take());
+        let out = output.read(child.stdout.take(), live.first());
+        let err = errors.read(child.stderr.take(), live.last());
         let exit = tokio::time::timeout(limit, async {
             tokio::select! {
                 biased;
@@ -123,9 +134,10 @@ impl Capture {
         Capture { bytes: Vec::new(), head_bytes: bytes_max as usize - TAIL_BYTES, has_gap: false }
     }
 
-    async fn read(&mut self, pipe: Option<impl AsyncRead + Unpin>) {
+    async fn read(&mut self, pipe: Option<impl AsyncRead + Unpin>, live: Option<&LiveOutput>) {
         let Some(mut pipe) = pipe else { return };
-        while pipe.read_buf(&mut self.bytes).await.is_ok_and(|count| count > 0) {
+        while let Ok(count @ 1..) = pipe.read_buf(&mut self.bytes).await {
+            live.inspect(|live| live.push(&self.bytes[self.bytes.len() - count..]));
             if self.bytes.len() > self.head_bytes + TAIL_BYTES {
                 self.bytes.drain(self.head_bytes..self.bytes.len() - TAIL_BYTES);
                 self.has_gap = true;

@@ -3,7 +3,7 @@
 use super::exec_and_start_args::JobInvocationArgs;
 use super::next_step::{self, Intent};
 use super::subcommand_trait::RunnableSubcommand;
-use super::{help, result_printer};
+use super::{help, machine_lines, result_printer};
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::ctrl_c_handler::CtrlCHandler;
 use crate::cli::output::exit_status::CliExitStatus;
@@ -79,13 +79,25 @@ pub(super) fn run_and_wait(
     let options = invocation.start_options();
     // Ctrl-C must still end the program while a parameter is read from the terminal.
     let interrupt = std::cell::LazyCell::new(CtrlCHandler::install);
-    let result = invocation.submit(session, |client, name, params| {
+    let may_follow = !session.screen.json && !options.dry_run && options.not_before.is_none();
+    let (result, may_have_lines) = invocation.submit(session, |client, name, params| {
         std::cell::LazyCell::force(&interrupt);
-        let is_rotation = matches!(name, "cluster_key_rotate" | "cert_rotate");
-        let wait = if is_rotation { ROTATION_WAIT } else { INITIAL_WAIT };
-        client.exec_within(name, params, &options, wait)
+        let may_have_lines = may_follow && name == "device_run";
+        let wait = match name {
+            "cluster_key_rotate" | "cert_rotate" => ROTATION_WAIT,
+            _ if may_have_lines => machine_lines::POLL_INTERVAL,
+            _ => INITIAL_WAIT,
+        };
+        Ok((client.exec_within(name, params, &options, wait)?, may_have_lines))
     })?;
-    Ok(wait_if_unfinished(&session.client()?, result, &options, &interrupt))
+    // If the lines cannot be read, the wait below still tells how the job ends.
+    let has_printed = may_have_lines
+        && machine_lines::follow(session, &result.result_jobid, &interrupt).unwrap_or(false);
+    let mut result = wait_if_unfinished(&session.client()?, result, &options, &interrupt);
+    if has_printed {
+        result.result_output = None;
+    }
+    Ok(result)
 }
 
 /// As [`blocking::Client::run`], but the wait for a deferred job says what it waits for.

@@ -3,6 +3,7 @@
 //! One thread waits for the signal. The handler also runs when output is piped, because an
 //! interrupted script leaves a running job that the user must be able to find.
 
+use crate::blocking;
 use indicatif::ProgressBar;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -21,6 +22,8 @@ pub struct CtrlCHandler(Arc<Mutex<CtrlCHandlerState>>);
 struct CtrlCHandlerState {
     job: Option<String>,
     bar: Option<ProgressBar>,
+    /// Is set if the job only serves its caller, so that Ctrl-C cancels it.
+    canceller: Option<blocking::Client>,
     /// The job has ended, so Ctrl-C only interrupts the output.
     finished: bool,
 }
@@ -53,6 +56,11 @@ impl CtrlCHandler {
         self.0.lock().bar = Some(bar.clone());
     }
 
+    /// Makes Ctrl-C cancel the job.
+    pub fn cancel_by(&self, client: blocking::Client) {
+        self.0.lock().canceller = Some(client);
+    }
+
     /// Marks the job as finished, so that the handler prints nothing.
     pub fn mark_finished(&self) {
         self.0.lock().finished = true;
@@ -67,7 +75,8 @@ impl CtrlCHandler {
         if let Some(bar) = &context.bar {
             bar.finish_and_clear();
         }
-        if context.finished {
+        let cancellable = context.canceller.as_ref().zip(context.job.as_ref());
+        if context.finished || cancellable.is_some_and(|(client, job)| client.cancel(job).is_ok()) {
             return;
         }
         crate::cli::output::output_settings::print_stderr(&match &context.job {

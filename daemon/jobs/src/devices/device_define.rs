@@ -32,8 +32,8 @@ pub(crate) static JOB: Job = Job {
         description: "Replaces the entire definition. A profile contains fields of `device_set`, \
             and the profile `default` supplies the fields that other profiles lack. A \
             program has the form `{argv, on, reads, timeout_s, credential, acts, rekeys, \
-            params}`. It is a check for `device_status` or, with `acts`, an action for \
-            `device_run`. \
+            params}`. It is a check for `device_status` or, with `acts` or `reads: lines`, is \
+            started by `device_run`. \
             An advice rule has the form `{when, do, with}` or `{when, say}`.",
         params: Args::PARAMS,
         examples: &[

@@ -25,8 +25,8 @@ pub(crate) static JOB: Job = Job {
         name: "device_run",
         group: "devices",
         summary: "Run a program for devices, such as a reimage, loan or return",
-        description: "The program must have been defined by `device_define` with `acts: true`. \
-            Exit status 0 means success. Returns `{device: {result, by, output}}`.",
+        description: "The program must have been defined by `device_define` with `acts: true`, \
+            or with `reads: lines` to follow a log. Exit status 0 means success. Returns `{device: {result, by, output}}`.",
         params: Args::PARAMS,
         examples: &[r#"{"devices": "n0017", "program": "reimage"}"#],
         scope: Some(|state, caller, params| {

@@ -200,9 +200,7 @@ fn parse_permit(state: &State, caller: Caller<'_>, params: &Params) -> Result<Pe
     let is_known = |may: &String| match may.split_once('/') {
         Some(("device_power", to)) => ParsedDeviceAction::from_power_param(to).is_some(),
         Some(("device_reboot", _)) => may == MAINTENANCE_GRANT || may == NETWORK_GRANT,
-        Some(("device_run", program)) => {
-            registry.find_device_action_program("may", program).is_ok()
-        }
+        Some(("device_run", program)) => registry.find_runnable_program("may", program).is_ok(),
         _ => {
             ACTIONS_HELP.split([',', '[']).any(|job| job.trim() == may)
                 && crate::find_job(may).is_some()

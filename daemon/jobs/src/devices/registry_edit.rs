@@ -101,6 +101,14 @@ fn apply_and_validate(
 /// Validates an edited copy of the registry of `state`.
 pub(crate) fn validate_edit(registry: &DeviceRegistry, state: &State) -> Result<(), RpcError> {
     registry.validate()?;
+    if state.feature_level < feature_level::LINE_READERS
+        && registry.programs.values().any(|fields| fields["reads"] == "lines")
+    {
+        return Err(RpcError::invalid(
+            "reads",
+            "older nodes cannot read lines; finish the upgrade",
+        ));
+    }
     for (name, entry) in registry.devices.iter() {
         let is_moved = |field: &&str| conflicts_with_job_hold(state, name, field, &entry[field]);
         if let Some(field) = ["host", "node"].into_iter().find(is_moved) {

@@ -50,6 +50,7 @@ pub fn is_free(config: &ConfigTree, job: &Declaration, user: &str, params: &Para
     }
     match job.name {
         _ if job.kind == Kind::Read => true,
+        name if super::line_readers::is_reader(config, name, params) => true,
         GRANT | REQUEST | REJECT => true,
         name if job.plugin.is_none() && name.starts_with(freezes::JOB_PREFIX) => true,
         "token_revoke" | "permit_revoke" | "config_confirm" | "config_revert" => true,

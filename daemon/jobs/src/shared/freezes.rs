@@ -94,6 +94,9 @@ pub fn refusal(
 /// Runs before the job's function.
 pub(crate) fn check_job(job: &Declaration, run: &Run, dry_run: bool) -> Result<(), JobError> {
     let Some(begun) = start_during_freeze(job, run) else { return Ok(()) };
+    if super::line_readers::is_reader(&run.state().config, job.name, run.params()) {
+        return Ok(());
+    }
     decide(job, run, Subject::Job(job.name), begun, dry_run)
 }
 

@@ -19,6 +19,7 @@ pub(crate) mod key_warnings;
 pub(crate) mod key_writes;
 pub(crate) mod leavers;
 pub(crate) mod likely_secrets;
+pub(crate) mod line_readers;
 pub(crate) mod node_batches;
 pub mod node_facts;
 pub(crate) mod node_selector;

@@ -4,6 +4,7 @@
 pub mod facts;
 mod key_exchange;
 
+use crate::live_output::LiveOutput;
 use crate::result_cache::{ProbeCacheAgeLimit, ProbeResultCache};
 use crate::subprocess::{self, OUTPUT_BYTES_MAX, SubprocessOutput};
 use std::io::{Seek, SeekFrom};
@@ -117,6 +118,7 @@ async fn invoke_ssh(
     target: &Target,
     line: &str,
     limit: Duration,
+    live: &[LiveOutput],
 ) -> Result<SubprocessOutput, Failure> {
     let fresh =
         ProbeCacheAgeLimit { began: tokio::time::Instant::now(), max_age: CONFIG_CACHE_TTL };
@@ -132,7 +134,7 @@ async fn invoke_ssh(
     ssh.args(["-n", "-T"]).args(OPTIONS.map(|option| format!("-o{option}")));
     ssh.args(target.address.port.map(|port| format!("-p{port}")));
     ssh.args(["--", &target.address.host, line]);
-    subprocess::run_with_limits(ssh, limit, OUTPUT_BYTES_MAX).await
+    subprocess::run_and_pass_on(ssh, limit, OUTPUT_BYTES_MAX, live).await
 }
 
 /// Classifies a failed login. ssh's messages include the server's banner, which may contain
@@ -157,6 +159,17 @@ pub async fn run_script(
     logins: &DeviceCredentials,
     script: &str,
     limit: Duration,
+) -> Result<SubprocessOutput, Failure> {
+    run_script_live(target, logins, script, limit, &[]).await
+}
+
+/// Like [`run_script`], and passes the script's own output on to `live`.
+pub async fn run_script_live(
+    target: &Target,
+    logins: &DeviceCredentials,
+    script: &str,
+    limit: Duration,
+    live: &[LiveOutput],
 ) -> Result<SubprocessOutput, Failure> {
     let config = target
         .ssh
@@ -187,10 +200,12 @@ pub async fn run_script(
     // Run the script with `sh` explicitly, because the login shell may be csh or fish.
     let greet = format!("echo {}", GREETING.trim());
     let line = format!("exec sh -c {}", shell_quote(&format!("{greet} >&2; {greet}; {script}")));
-    let ended = invoke_ssh(ssh, target, &line, limit).await?;
+    live.iter().for_each(|stream| stream.skip_until(GREETING));
+    let ended = invoke_ssh(ssh, target, &line, limit, live).await?;
     let Some((_, output)) = ended.output.split_once(GREETING) else {
         return Err(classify_login_failure(&ended));
     };
+    live.iter().for_each(LiveOutput::stop_skipping);
     // A site that merges the streams on the device gets both greetings on standard output.
     let output = output.strip_prefix(GREETING).unwrap_or(output).to_owned();
     let errors = ended.errors.split_once(GREETING).map_or(&*ended.errors, |it| it.1).to_owned();
@@ -204,7 +219,7 @@ pub async fn fetch_host_key(target: &Target) -> Result<String, Failure> {
     let mut ssh = subprocess::new_command("ssh");
     ssh.args(["-oStrictHostKeyChecking=accept-new", "-oPreferredAuthentications=none"]);
     known.use_as_known_hosts(&mut ssh);
-    let ended = invoke_ssh(ssh, target, "true", LOGIN_TIMEOUT).await?;
+    let ended = invoke_ssh(ssh, target, "true", LOGIN_TIMEOUT, &[]).await?;
     let has_passed = ended.status == Some(0) || ended.errors.contains("Permission denied (");
     let keys = std::fs::read_to_string(&known.0).unwrap_or_default();
     let key = keys.lines().find_map(|line| line.strip_prefix(ALIAS)).filter(|_| has_passed);

@@ -319,7 +319,15 @@ impl<'a> DeviceActionContext<'a> {
     /// Chooses the cluster node that sends a request to the device. For a disruptive action this
     /// excludes the node that runs on the device, which would cut itself off midway.
     pub async fn choose_sender_node(&self) -> Result<u32, JobError> {
-        let own = self.device.entry.node.filter(|_| self.call.is_disruptive());
+        self.choose_node_other_than(self.device.entry.node.filter(|_| self.call.is_disruptive()))
+            .await
+    }
+
+    pub async fn choose_reader_node(&self) -> Result<u32, JobError> {
+        self.choose_node_other_than(None).await
+    }
+
+    async fn choose_node_other_than(&self, own: Option<u32>) -> Result<u32, JobError> {
         let found = || self.online_proxy_nodes().into_iter().find(|node| Some(*node) != own);
         // A stopped job waits too, because a new master may have to switch the power back on before
         // it has heard from any node.

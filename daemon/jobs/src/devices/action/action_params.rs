@@ -5,6 +5,7 @@ use crate::devices::access_rights::CallerDevicePermits;
 use crate::devices::{device_power, device_reboot, device_run, required_checks, shared_params};
 use crate::framework::params::{Strings, params};
 use crate::shared::batch_limits::{self, Work};
+use crate::shared::line_readers;
 use tiebeam_core::device_action_state::{self, ActionOnDevice, PermitsCoveringJob};
 use tiebeam_core::job::declaration::{Caller, Declaration, Param, ParamType, Params};
 use tiebeam_core::job::path_lock::PathLock;
@@ -282,8 +283,12 @@ pub(super) fn single_device_registry(state: &State, params: &Params) -> DeviceRe
     DeviceRegistry::from_config_for_device(&state.config, &name)
 }
 
+pub(super) fn reads_lines(state: &State, params: &Params) -> bool {
+    line_readers::is_reader(&state.config, "device_run", params)
+}
+
 fn device_action_locks(state: &State, params: &Params) -> Vec<PathLock> {
-    let one = selects_single_device(params)
+    let one = (selects_single_device(params) && !reads_lines(state, params))
         .then(|| shared_params::selected_devices(&single_device_registry(state, params), params));
     let Some(Device { target, .. }) = one.and_then(|found| found.ok()?.pop()) else {
         return Vec::new();
@@ -328,14 +333,14 @@ pub(crate) fn action_permit_scope(
     else {
         return PermitsCoveringJob::default();
     };
-    let aim = devices.first().filter(|_| selects_single_device(params)).map(
-        |Device { entry, target }| ActionOnDevice {
+    let acts_on_one = selects_single_device(params) && !reads_lines(state, params);
+    let aim =
+        devices.first().filter(|_| acts_on_one).map(|Device { entry, target }| ActionOnDevice {
             device: target.name.clone(),
             verb: call.verb_name.clone(),
             restarts: call.is_restart(),
             member: entry.node.filter(|_| call.is_disruptive()),
-        },
-    );
+        });
     PermitsCoveringJob { permits: call.covering_permits(&rights, &devices), aim, paid: None }
 }
 
@@ -377,7 +382,11 @@ fn check_devices_support_action(
     match &call.verb {
         ParsedDeviceAction::Restart(Some(rungs)) => registry.validate_escalation_steps(rungs),
         ParsedDeviceAction::Run(program) => {
-            let program = registry.find_device_action_program("program", program)?;
+            let program = registry.find_runnable_program("program", program)?;
+            if program.reads_lines() && !selects_single_device(params) {
+                let why = "a program with `reads: lines` takes one device, by its name";
+                return Err(RpcError::invalid("devices", why));
+            }
             program.bind(SharedArgs::read(params).with).map(drop)
         }
         ParsedDeviceAction::Restart(None) | ParsedDeviceAction::SetPower(_) => Ok(()),

@@ -25,6 +25,7 @@ pub(crate) mod poll_timer;
 pub(crate) mod preconditions;
 pub(crate) mod put_aside;
 pub(crate) mod quorum_guard;
+mod read_lines;
 mod restart_baseline;
 mod restart_escalation;
 mod run_program;
@@ -54,6 +55,11 @@ pub(crate) async fn run_device_action(run: Run) -> Result<Value, JobError> {
         let registry = access_rights::visible_registry(&state, run.caller_and_time());
         slurm_survey::select_devices(&run, &registry).await
     });
+    let reads_lines = action_params::reads_lines(&state, run.params());
+    if run.is_action_dry_run() && reads_lines {
+        let devices = chosen.await?.into_iter();
+        return Ok(devices.map(|it| (it.target.name, json!({"by": call.verb_name}))).collect());
+    }
     if run.is_action_dry_run() {
         return dry_run::preview_action(&run, &call, chosen.await?).await;
     }
@@ -68,6 +74,9 @@ pub(crate) async fn run_device_action(run: Run) -> Result<Value, JobError> {
     }
     let registry = registry.retain_devices_sharing_pdus(&device);
     let machine = DeviceActionContext::new(&run, &registry, &call, &device);
+    if reads_lines {
+        return Box::pin(read_lines::read_lines(&machine)).await;
+    }
     let mut job_output = DeviceActionOutput::default();
     let ended = run_single_device_action(&machine, &mut job_output).await;
     Box::pin(slurm_resume::note_if_left_out(&machine, &mut job_output, ended.is_ok())).await?;

@@ -1,0 +1,60 @@
+//! Prints the lines of a `device run` whose program has `reads: lines`, as they arrive.
+
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::ctrl_c_handler::CtrlCHandler;
+use crate::cli::session::CliSession;
+use serde_json::Value;
+use std::time::Duration;
+use tiebeam_proto::phrases::LINES_COMMAND;
+
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Whether the job reads lines; `None` while that is unknown. Every other run has a lock or parts.
+fn is_reader(info: &Value) -> Option<bool> {
+    let has_items = |list: &Value| list.as_array().is_some_and(|items| !items.is_empty());
+    let is_other = has_items(&info["scheduling"]["locks"]) || has_items(&info["parts"]);
+    match info["commands"].get(0) {
+        Some(command) => Some(command["name"] == LINES_COMMAND),
+        None => (is_other || !info["outcome"].is_null()).then_some(false),
+    }
+}
+
+/// Follows the job to its end if it reads lines, and returns whether it does.
+pub(super) fn follow(
+    session: &mut CliSession,
+    job: &str,
+    interrupt: &CtrlCHandler,
+) -> Result<bool, CliError> {
+    let client = session.client()?;
+    interrupt.set_job_id(job);
+    loop {
+        match is_reader(&client.info(job)?) {
+            Some(true) => break,
+            Some(false) => return Ok(false),
+            None => client.wait(job, Some(POLL_INTERVAL / 4))?,
+        };
+    }
+    interrupt.cancel_by(client.clone());
+    let (mut offset, mut open_line, mut has_ended) = (0, Vec::new(), false);
+    loop {
+        let bytes = match client.output_piece(job, LINES_COMMAND, offset) {
+            // A command has no output before its node has started it.
+            Err(_) if offset == 0 || !has_ended => Vec::new(),
+            piece => piece?.bytes,
+        };
+        offset += bytes.len() as u64;
+        open_line.extend(&bytes);
+        let whole = open_line.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+        let lines = Vec::from_iter(open_line.drain(..whole));
+        if session.print(&session.screen.escape_text(&String::from_utf8_lossy(&lines))).is_err() {
+            // Nobody reads any more, as after `| head`.
+            client.cancel(job)?;
+            return Ok(true);
+        }
+        match bytes.is_empty() {
+            true if has_ended => return Ok(true),
+            true => has_ended = client.wait(job, Some(POLL_INTERVAL))?,
+            false => {}
+        }
+    }
+}
