@@ -113,3 +113,12 @@ def test_status_cmd_answers_as_the_route_it_stands_for(cluster, api, tmp_path, a
     assert isinstance(expected.pop(check), int | float)
     assert isinstance(row.pop(check), int | float)
     assert row == expected
+
+
+def test_the_checks_are_listed_with_the_sites_programs(cluster, api):
+    for name, acts in (("listed", False), ("unlisted", True)):
+        fields = {"argv": ["true"], "on": "device", "acts": acts}
+        cluster.output("device_define", {"what": "program", "name": name, "as": fields})
+    rows = api.get("/checks", auth=("watcher", PASSWORD)).json()
+    checks = {row["check"]: row["program"] for row in rows}
+    assert (checks["uptime"], checks["listed"]) == (False, True) and "unlisted" not in checks

@@ -179,8 +179,8 @@ async fn serve_route(
             }
             table => table?,
         },
-        ApiRouteAction::Groups => {
-            run_unrecorded_read_job(context, "device_list", json!({"by": "group"})).await?
+        ApiRouteAction::List(by) => {
+            run_unrecorded_read_job(context, "device_list", json!({"by": by})).await?
         }
         ApiRouteAction::Start(_) => return post_routes::start_job_from_post(context, query).await,
         ApiRouteAction::Alerts => return alerts::post(context, query, parts, body).await,

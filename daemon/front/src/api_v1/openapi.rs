@@ -132,7 +132,10 @@ fn response_schema(source: ApiRouteAction) -> Value {
             let state = json!({"enum": ["up", "partly", "off", "hung", "unknown", null]});
             rows("device", json!({"device": text, "state": state, "why": text, "bad": count}))
         }
-        ApiRouteAction::Groups => {
+        ApiRouteAction::List("check") => {
+            rows("check", json!({"check": text, "program": {"type": "boolean"}}))
+        }
+        ApiRouteAction::List(_) => {
             rows("group", json!({"group": text, "count": count, "devices": text}))
         }
         ApiRouteAction::Job => {

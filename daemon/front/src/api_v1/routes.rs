@@ -24,8 +24,8 @@ pub enum ApiRouteAction {
     /// Runs the job `device_status`. The end of the URL path is taken as the name of a device
     /// health check or, if there is no such check, as the name of a device.
     CheckOrDevice,
-    /// Lists the device groups with the job `device_list`.
-    Groups,
+    /// Runs the job `device_list` with this value of `by`.
+    List(&'static str),
     /// GET calls `job_info`, and DELETE calls `job_cancel`.
     Job,
     /// A POST that starts a job. Holds the name and description of each mandatory query parameter.
@@ -47,7 +47,7 @@ const fn device_status_route_action(checks: &'static str) -> ApiRouteAction {
 }
 
 /// All routes. The first route also handles a request for `/api/v1` itself.
-pub static ROUTES: [ApiV1Route; 18] = [
+pub static ROUTES: [ApiV1Route; 19] = [
     route("/status", "Devices", device_status_route_action("")),
     route("/status/cmd/uptime", "One check", device_status_route_action("uptime")),
     route("/status/cmd/df", "Free space in GiB", device_status_route_action("df")),
@@ -66,7 +66,8 @@ pub static ROUTES: [ApiV1Route; 18] = [
         "Devices that Slurm has a reason for",
         ApiRouteAction::Status { devices: "group:sinfo", checks: "state,slurm,reason,since" },
     ),
-    route("/group-list", "Groups", ApiRouteAction::Groups),
+    route("/group-list", "Groups", ApiRouteAction::List("group")),
+    route("/checks", "Checks", ApiRouteAction::List("check")),
     route("/jobs/{id}", "One job", ApiRouteAction::Job),
     route(
         "/jobs",
@@ -153,7 +154,7 @@ impl ApiV1Route {
                 &PARAMETERS
             }
             ApiRouteAction::Status { .. } => &PARAMETERS[..5],
-            ApiRouteAction::Groups => &PARAMETERS[..2],
+            ApiRouteAction::List(_) => &PARAMETERS[..2],
             ApiRouteAction::Job => &PARAMETERS[..1],
             ApiRouteAction::Start(_) if self.path == "/advice" => &POST_PARAMETERS[..3],
             ApiRouteAction::Start(_) => &POST_PARAMETERS,

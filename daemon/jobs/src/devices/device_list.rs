@@ -14,8 +14,8 @@ use tiebeam_proto::RpcError;
 
 params! { struct Args<'a> {
     devices: Option<Strings<'a>> = DEVICES_OR_ALL;
-    /// list by device or by group (default: device)
-    by: Option<&'a str> = optional(Line).with_choices(&["device", "group"]);
+    /// list by device or by group, or list the checks (default: device)
+    by: Option<&'a str> = optional(Line).with_choices(&["device", "group", "check"]);
     /// add each device's `labels` (default: false)
     details: bool = optional(Bool);
 }}
@@ -31,8 +31,8 @@ pub(crate) static JOB: Job = Job {
         groups: VIEWER_GROUPS,
         examples: &["{}", r#"{"by": "group"}"#],
         precheck: |params| match Args::read(params).by.unwrap_or_default() {
-            "" | "device" | "group" => Ok(()),
-            _ => Err(RpcError::invalid("by", "give device or group")),
+            "" | "device" | "group" | "check" => Ok(()),
+            _ => Err(RpcError::invalid("by", "give device, group or check")),
         },
         state_check: shared_params::check_device_selectors,
         scope: Some(access_rights::permit_scope_for_read_job),
@@ -44,10 +44,14 @@ pub(crate) static JOB: Job = Job {
 
 async fn device_list(run: Run) -> Result<Value, JobError> {
     let args = Args::read(run.params());
-    let devices = shared_params::selected_devices(
-        &access_rights::visible_registry(&run.state(), run.caller_and_time()),
-        run.params(),
-    )?;
+    let registry = access_rights::visible_registry(&run.state(), run.caller_and_time());
+    if args.by == Some("check") {
+        let row =
+            |check: &str| json!({"check": check, "program": registry.programs.contains_key(check)});
+        let rows = Value::from_iter(registry.check_names().map(row));
+        return Ok(json!({"columns": ["check", "program"], "rows": rows}));
+    }
+    let devices = shared_params::selected_devices(&registry, run.params())?;
     if args.by == Some("group") {
         return Ok(build_group_table(&devices));
     }
