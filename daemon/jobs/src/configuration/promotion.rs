@@ -257,8 +257,12 @@ pub(super) fn settle_renames(run: &Run, edits: &mut Vec<Edit<'_>>) -> Result<(),
         };
         let (old, new) = (&removed.target, &added.target);
         let way_out = match (&removed.present, &added.present) {
-            // Two switches are equal too often to prove a rename, so this stays a conflict.
-            (None, Some(_)) if added.new.is_some_and(Value::is_boolean) => continue,
+            // Two switches are equal too often to prove a rename.
+            (None, Some(_)) if added.new.is_some_and(Value::is_boolean) => {
+                return Err(decline(&format!(
+                    "the change may be a rename, and {new} would lose its own value"
+                )));
+            }
             (None, Some(_)) => {
                 run.warn(format!("{new} keeps its value, because the change has renamed that key"));
                 kept.insert(new.clone());
