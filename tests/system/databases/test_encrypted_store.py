@@ -72,3 +72,16 @@ def test_a_store_with_plain_backups_takes_no_passphrase(make_site):
     other = site.create("other", redundancy=1)
     failed = other.exec("db_backup_start", backup_volume_name="depot", level=0)
     assert "made without one" in failed.description
+
+
+def test_a_restore_without_secrets_writes_nothing_in_clear(make_site, tiebeamd, tmp_path):
+    site = make_site(1)
+    [node], store = site.nodes, site.add_directory_store(passphrase=PASSPHRASE)
+    tiebeamd("backup", "--data", node.data, "--to", tmp_path / "backup", "--without-secrets")
+    node.stop()
+    node.data.rename(node.folder / "unused")
+    tiebeamd("restore", "--from", tmp_path / "backup", "--without-secrets", node=node)
+    node.start()
+    site.cluster.client = site.cluster.connect()
+    failed = site.create(redundancy=1).exec("db_backup_start", backup_volume_name="depot", level=0)
+    assert "cannot read the volume's passphrase" in failed.description and not list(store.iterdir())

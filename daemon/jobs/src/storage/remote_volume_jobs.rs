@@ -210,6 +210,19 @@ fn is_valid_volume_url(kind: &str, url: &str) -> bool {
     }
 }
 
+fn check_passphrase(state: &State, text: &str) -> Result<(), RpcError> {
+    // pgBackRest's file of options cannot hold blanks at the ends of a value.
+    let is_usable = text == text.trim() && !text.contains(char::is_control);
+    let why = if !is_usable || text.chars().count() < PASSPHRASE_CHARS_MIN {
+        "give at least 12 characters, with no blank at either end"
+    } else if state.feature_level < feature_level::STORE_PASSPHRASES {
+        "older nodes would not encrypt; finish the upgrade first"
+    } else {
+        return Ok(());
+    };
+    Err(RpcError::invalid("passphrase", why))
+}
+
 fn volume_from_params(
     state: &State,
     params: &Params,
@@ -232,23 +245,8 @@ fn volume_from_params(
         .map(str::to_owned)
         .map(|name| find_entry(&credentials, ("credential", "credential"), &name))
         .transpose()?;
-    // pgBackRest's file of options cannot hold blanks at the ends of a value.
-    let is_usable = |text: &str| {
-        text.chars().count() >= PASSPHRASE_CHARS_MIN
-            && text == text.trim()
-            && !text.contains(char::is_control)
-    };
+    args.passphrase.map(|text| check_passphrase(state, text)).transpose()?;
     let rules = [
-        (
-            args.passphrase.is_none_or(is_usable),
-            "passphrase",
-            "give at least 12 characters, with no blank at either end",
-        ),
-        (
-            args.passphrase.is_none() || state.feature_level >= feature_level::STORE_PASSPHRASES,
-            "passphrase",
-            "older nodes would not encrypt; finish the upgrade first",
-        ),
         (["s3", "file"].contains(&kind.as_str()), "vol_type", "this version knows s3 and file"),
         (
             is_valid_volume_url(&kind, &url),

@@ -79,10 +79,9 @@ pub fn backup_store_with_keys(
         url,
         authority: text("authority"),
         keys: entry.string_field("credential").map(|name| open_keys(name).unwrap_or_else(missing)),
-        passphrase: state
-            .config
-            .get_by_segments(&passphrase)
-            .map(|_| decrypt_secret(engine, state, &passphrase).unwrap_or_default()),
+        // A restore without secrets removes the passphrase, and leaves this field.
+        passphrase: (entry.leaf_child_value("encrypted") == Some(&true.into()))
+            .then(|| decrypt_secret(engine, state, &passphrase).unwrap_or_default()),
     })
 }
 
