@@ -45,7 +45,8 @@ impl SiteDefinedDeviceProgram {
         }
         if !self.is_runnable() || self.params.len() > PARAMS_MAX {
             return Err(format!(
-                "only a program with `acts: true` or `reads: lines` has them, and at most {PARAMS_MAX}"
+                "only a program with `acts: true` or `reads: lines` has them, and \
+                 at most {PARAMS_MAX}"
             ));
         }
         let count = |name: &str| self.params.iter().filter(|it| it.name == name).count();

@@ -116,9 +116,9 @@ def test_an_undo_of_another_path_does_not_let_a_rolled_back_value_into_a_freeze(
     good = other.dana.config_set(f"{other.path}/a", 1)
     other.dana.run("config_undo", revision=good.revision).check()
     team.dana.config_set(f"{team.path}/pool", 999)
-    back = team.dana.run("config_rollback", revision=good.revision, path=team.path).check()
+    back = cluster.exec("config_rollback", revision=good.revision, path=team.path).check()
     freeze(cluster, team.name, paths=[team.path])
-    assert team.dana.run("config_undo", revision=back.revision).name == "DECLINED"
+    assert cluster.exec("config_undo", revision=back.revision).name == "DECLINED"
     assert team.stored() == {"pool": 1}
 
 

@@ -99,6 +99,7 @@ def test_fields_beside_an_inventory_are_not_lost(cluster, run_import, tmp_path, 
     said = cluster.cli("devices", "import", tmp_path / "inventory", check=False).stderr
     assert all(word in said for word in (name, WAY_OUT, "--list")) and not stored(cluster, "groups")
     assert WAY_OUT not in run_import("name,rack\nw1,r1\n")
+    (tmp_path / "inventory").write_text(FIRST)
     for unreadable in ("$ANSIBLE_VAULT;1.1;AES256\n6231\n", "ansible_port: 1\nansible_port: 2\n"):
         file.write_text(unreadable)
         ended = cluster.cli("devices", "import", tmp_path / "inventory", check=False)

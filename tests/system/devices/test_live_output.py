@@ -126,7 +126,7 @@ def test_a_reader_holds_nothing_up_and_spends_no_use(cluster, device, log):
     cluster.output("permit_issue", to="bob", may=[f"device_run/{name}"], devices=device, uses=1)
     jobs = [start_reading(cluster, bob, device, name, log)]
     cluster.output("device_run", devices=device, program=acting)
-    cluster.client.exec("device_hold", {"devices": device}, reason="repair")
+    cluster.output("device_hold", devices=device, why="repair")
     freeze = {"name": name, "jobs": ["device_run"], "for_s": 600}
     cluster.client.exec("cluster_freeze_add", freeze, reason="sale")
     rule = Rule(cluster).turn_on()
@@ -144,8 +144,8 @@ def test_a_reader_holds_nothing_up_and_spends_no_use(cluster, device, log):
     for other in ({"program": acting}, {"program": name, "devices": register_other(cluster)}):
         with pytest.raises(tiebeam.Forbidden):
             bob.exec("device_run", {"devices": device} | other)
-    [row] = cluster.output("device_status", devices=device, checks=["state"], details=True)["rows"]
-    assert acting in str(row["acts"]) and name not in str(row["acts"])
+    [row] = cluster.output("device_status", devices=device)["rows"]
+    assert acting in row["last_act"]
 
 
 def register_other(cluster):

@@ -14,7 +14,7 @@ const DEPTH_MAX: usize = 32;
 /// tenth of this limit.
 const CHILD_BYTES_MAX: u64 = 8 << 20;
 
-/// Opens a file as UTF-8 text. The file may be compressed, and may be UTF-16 with a byte order mark.
+/// Opens a file as UTF-8 text. It may be compressed, and may be UTF-16 with a byte order mark.
 fn open_as_text(path: &Path) -> std::io::Result<impl BufRead> {
     let bytes = super::unpack_archive::decompress(BufReader::new(std::fs::File::open(path)?))?;
     Ok(BufReader::new(DecodeReaderBytes::new(bytes.take(FILE_BYTES_MAX))))

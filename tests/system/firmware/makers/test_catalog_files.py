@@ -203,7 +203,7 @@ def test_a_bare_exe_is_looked_up_in_a_catalog(rack, r750, place, is_renamed):
     folder = {"loaded before": "mail", "beside": "dell", "above": "dell/new/bios"}[place]
     rack.put({"dell/Catalog.xml": catalog([first, bare]), f"dell/{first.path}": first.content})
     if place == "loaded before":
-        assert added(rack, "dell/Catalog.xml") == names(first)
+        assert rack.load_partly("dell/Catalog.xml")["added"] == names(first)
     path = f"{folder}/{'download (1).exe' if is_renamed else bare.file}"
     rack.put({path: bare.content})
     assert added(rack, path) == names(bare)
