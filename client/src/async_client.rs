@@ -448,13 +448,32 @@ impl Client {
             None => json!([user, password.expose()]),
             Some(time) => json!([user, password.expose(), time.as_secs()]),
         };
-        let waits = Duration::ZERO;
+        self.send_login(params, true).await
+    }
+
+    /// Like [`login`](Self::login), with a code of the user's second factor. `secret` is that of
+    /// `totp_begin`, and enrols the factor. A code counts once, so the call is not repeated.
+    ///
+    /// # Errors
+    /// As [`login`](Self::login), or `code_required` for a wrong code.
+    pub async fn login_with_code(
+        &self,
+        (user, password): (&str, &Secret),
+        lifetime: Option<Duration>,
+        code: &str,
+        secret: Option<&str>,
+    ) -> Result<Login, Error> {
+        let seconds = lifetime.map(|time| time.as_secs());
+        self.send_login(json!([user, password.expose(), seconds, code, secret]), false).await
+    }
+
+    async fn send_login(&self, params: Value, repeatable: bool) -> Result<Login, Error> {
         let call = OutgoingRpcCall {
             method: "user_login",
             params,
-            repeatable: true,
+            repeatable,
             login: false,
-            server_wait: waits,
+            server_wait: Duration::ZERO,
         };
         let reply = self.caller.call(&call).await?;
         let token =

@@ -370,6 +370,17 @@ impl Client {
         self.block_on(self.inner.login(user, password, lifetime))
     }
 
+    /// See [`crate::Client::login_with_code`].
+    pub fn login_with_code(
+        &self,
+        login: (&str, &Secret),
+        lifetime: Option<Duration>,
+        code: &str,
+        secret: Option<&str>,
+    ) -> Result<Login, Error> {
+        self.block_on(self.inner.login_with_code(login, lifetime, code, secret))
+    }
+
     /// See [`crate::Client::logout`].
     pub fn logout(&self, token: &Secret) -> Result<(), Error> {
         self.block_on(self.inner.logout(token))

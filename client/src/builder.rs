@@ -137,6 +137,17 @@ impl ClientBuilder {
         self
     }
 
+    /// Lets `ask` supply a code of the second factor when a job needs a fresh one. The call is then
+    /// repeated. Without a code, it fails with `code_required`.
+    #[must_use]
+    pub fn when_code_required(
+        mut self,
+        ask: fn(&tiebeam_proto::RpcError) -> Option<String>,
+    ) -> Self {
+        self.timeouts.ask_for_code = Some(ask);
+        self
+    }
+
     /// The timeout for one response, on top of the time that the call itself asks to wait. Default:
     /// 60 s.
     #[must_use]

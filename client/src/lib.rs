@@ -104,6 +104,7 @@ mod event_stream;
 mod exec_result;
 mod file_transfer;
 mod follow_values;
+mod fresh_code;
 mod history_export;
 mod history_pages;
 mod http_transport;

@@ -54,6 +54,7 @@ pub(crate) struct CallTimeouts {
     pub(crate) response_timeout: Duration,
     /// Callback that runs if no node has answered after this delay.
     pub(crate) on_waiting: Option<(Duration, StillWaitingCallback)>,
+    pub(crate) ask_for_code: Option<fn(&RpcError) -> Option<String>>,
 }
 
 impl Default for CallTimeouts {
@@ -62,6 +63,7 @@ impl Default for CallTimeouts {
             retry_for: Duration::from_secs(30),
             response_timeout: Duration::from_secs(60),
             on_waiting: None,
+            ask_for_code: None,
         }
     }
 }
@@ -142,7 +144,14 @@ impl RetryingRpcSender {
 
     /// Makes one call and returns its `result`.
     pub(crate) async fn call(&self, call: &OutgoingRpcCall<'_>) -> Result<Value, Error> {
-        let value = self.send_with_retries(call, request_body(call.method, &call.params)).await?;
+        let send = || self.send_with_retries(call, request_body(call.method, &call.params));
+        let value = match send().await {
+            Err(Error::Rpc(error)) if error.code == ErrorCode::CodeRequired && call.login => {
+                Box::pin(self.give_code(error)).await?;
+                send().await?
+            }
+            answer => answer?,
+        };
         // Refresh the list of cluster nodes if that is due, but not after a logout. The logout has
         // revoked the token, so the cluster would count the refresh request as a failed login.
         if call.login && call.method != "user_logout" && self.roster.claim_discovery_if_due() {
@@ -254,7 +263,7 @@ impl RetryingRpcSender {
         }
     }
 
-    async fn send_with_retries(
+    pub(crate) async fn send_with_retries(
         &self,
         call: &OutgoingRpcCall<'_>,
         mut body: Vec<u8>,

@@ -42,11 +42,13 @@ pub enum ErrorCode {
     TooLarge = -32009,
     /// The call was proposed to the raft log, but this node does not know whether it took effect.
     OutcomeUnknown = -32010,
+    /// The call needs a code of the user's second factor. The field `secret` asks to enrol first.
+    CodeRequired = -32011,
 }
 
 impl ErrorCode {
     /// Every error code, in the order in which the protocol lists them.
-    pub const ALL: [ErrorCode; 15] = [
+    pub const ALL: [ErrorCode; 16] = [
         ErrorCode::ParseError,
         ErrorCode::InvalidRequest,
         ErrorCode::UnknownMethod,
@@ -62,6 +64,7 @@ impl ErrorCode {
         ErrorCode::LoginRequired,
         ErrorCode::TooLarge,
         ErrorCode::OutcomeUnknown,
+        ErrorCode::CodeRequired,
     ];
 
     /// The integer on the wire.
@@ -87,6 +90,7 @@ impl ErrorCode {
             ErrorCode::LoginRequired => "login_required",
             ErrorCode::TooLarge => "too_large",
             ErrorCode::OutcomeUnknown => "outcome_unknown",
+            ErrorCode::CodeRequired => "code_required",
         }
     }
 
@@ -301,7 +305,7 @@ mod tests {
             ErrorCode::ALL.iter().map(|c| c.number()).collect();
         let names: std::collections::BTreeSet<_> =
             ErrorCode::ALL.iter().map(|c| c.name()).collect();
-        assert_eq!((numbers.len(), names.len()), (15, 15));
+        assert_eq!((numbers.len(), names.len()), (16, 16));
     }
 
     #[test]

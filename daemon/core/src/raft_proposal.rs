@@ -174,7 +174,9 @@ pub enum PlannedStateWrite {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         one_time: Option<(String, u64)>,
     },
-    /// Deletes a user's password.
+    /// Sets or removes a user's second factor.
+    Factor { user: String, sealed: Option<String> },
+    /// Deletes a user's password and second factor.
     CredentialRemove { user: String },
     /// Stores a join token.
     JoinToken {
@@ -512,6 +514,8 @@ bodies! {
     Checkpoint(Box<tiebeam_proto::checkpoint::SignedCheckpoint>) = 27,
     /// A step of the rotation of the CA.
     Ca(Box<crate::ca_rotation::Proposal>) = 28,
+    /// A code of a second factor was given.
+    Code(crate::access::second_factor::CodeAttempt) = 29,
 }
 
 /// Expires a device request whose result was never reported.

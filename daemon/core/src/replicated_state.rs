@@ -80,7 +80,7 @@ impl ClusterKeyStatus {
     }
 }
 
-/// A user's password hash and one-time secret. Never part of the configuration tree.
+/// A user's password hash, one-time secret and second factor. Never part of the configuration tree.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserPasswordCredential {
     /// A PHC string, or a migrated `$5$`/`$6$` hash.
@@ -90,6 +90,8 @@ pub struct UserPasswordCredential {
     /// The one-time secret's expiry time by the wall clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub one_time_until: Option<Time>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub factor: Option<crate::access::second_factor::SecondFactor>,
 }
 
 impl UserPasswordCredential {

@@ -146,6 +146,7 @@ pub fn find_irreversible_effect(
         PlannedStateWrite::Credential { .. } | PlannedStateWrite::CredentialRemove { .. } => {
             Some("a change of a password")
         }
+        PlannedStateWrite::Factor { .. } => Some("a change of a second factor"),
         PlannedStateWrite::JoinToken { .. } | PlannedStateWrite::JoinTokenUsed { .. } => {
             Some("a join token")
         }

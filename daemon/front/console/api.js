@@ -1,5 +1,6 @@
 // RPC calls to the daemon. If the session has expired, a call waits for the next login.
 
+import { askForCode } from "./second-factor.js";
 import { post, whenLoggedIn } from "./session.js";
 import { parse } from "./view/json.js";
 
@@ -31,6 +32,7 @@ export async function call(method, params = [], signal) {
       const text = await response.text();
       const { result, error } = parse(text, hasValues(method, params, text));
       if (!error) return result;
+      if (error.data?.name === "code_required" && (await giveCode(error.message))) continue;
       if (!["no_master", "outcome_unknown"].includes(error.data?.name))
         throw new Refusal(error.message, error.data);
     } else if (response.status !== 401 && response.status < 500) {
@@ -41,6 +43,24 @@ export async function call(method, params = [], signal) {
     await pause(300);
   }
   throw new Error("This node cannot reach a master.");
+}
+
+/**
+ * Asks until a code is accepted, or the user gives up. A code counts once, so none is sent twice.
+ * @param {string} reason @returns {Promise<boolean>}
+ */
+async function giveCode(reason) {
+  const code = await askForCode(reason);
+  if (!code) return false;
+  const response = await post("rpc", {
+    jsonrpc: "2.0",
+    id: 1,
+    method: "user_verify",
+    params: [code],
+  });
+  const { error } = response.ok ? await response.json() : { error: null };
+  if (error && error.data?.name !== "code_required") throw new Refusal(error.message, error.data);
+  return error ? giveCode(error.message) : true;
 }
 
 /**

@@ -4,6 +4,7 @@
 import { ROOT, storageKey } from "./address.js";
 import { html, render } from "./lib/lit-html.js";
 import { beginOidc, hasOidc } from "./oidc.js";
+import { codeFields } from "./second-factor.js";
 
 /**
  * @typedef {{user: string, cluster: string, members: Record<string, string>, idle_s: number,
@@ -22,6 +23,11 @@ const loginWaiters = [];
 /** @type {Session | undefined} */
 let activeSession;
 let isRenewing = false;
+/**
+ * Is set while the login of this user waits for a code.
+ * @type {{name: string, enrolment?: import("./second-factor.js").Enrolment} | undefined}
+ */
+let factor;
 /** Aborts this tab's calls on logout. They would be rejected or would create a new key. */
 const logoutAbort = new AbortController();
 
@@ -80,6 +86,9 @@ export const whenLoggedIn = () =>
  */
 async function openSession(credentials) {
   const response = await post("session", credentials).catch(() => null);
+  if (response?.status === 428) return askForFactor(credentials, await response.json());
+  // The enrolment may have succeeded although its answer was lost.
+  if (response?.status === 400 && "totp" in credentials) factor = undefined;
   const reason = response && !response.ok ? await response.text() : "";
   if (reason.startsWith("sign-on is ")) return `S${reason.slice(1).trim()}.`;
   if (response?.status === 401 && "one_time_secret" in credentials)
@@ -92,12 +101,29 @@ async function openSession(credentials) {
       ? "This link was already used or has expired. Log in."
       : "The user or the password is wrong.";
   if (!response?.ok) return "This node cannot log you in now. Try again.";
+  factor = undefined;
   localStorage.setItem(
     STORED_SESSION,
     JSON.stringify({ ...(await response.json()), renewed: Date.now() }),
   );
   syncDialog();
   return "";
+}
+
+/**
+ * Adds the field for a code to the form, and returns the message beside it.
+ * @param {any} credentials @param {{message?: string, field?: string}} about
+ * @returns {Promise<string>}
+ */
+async function askForFactor({ name, password, one_time_secret }, { message, field }) {
+  const input = /** @type {HTMLInputElement} */ (document.getElementById("login-password"));
+  if (one_time_secret) input.value = password;
+  // Only the master's answer says whether the user must enrol first.
+  if (!message) return openSession({ name, password, totp: "" });
+  const begun = field === "secret" && (await post("session", { enrol: name }).catch(() => null));
+  const kept = factor?.name === name ? factor?.enrolment : undefined;
+  factor = { name, enrolment: begun && begun.ok ? await begun.json() : kept };
+  return `${message[0].toUpperCase()}${message.slice(1)}.`;
 }
 
 /** Opens or closes the login dialog to match the stored session. */
@@ -117,14 +143,19 @@ function syncDialog() {
 async function submit(event) {
   event.preventDefault();
   const form = /** @type {HTMLFormElement} */ (event.target);
-  const { name, password, chosen, repeated } = Object.fromEntries(new FormData(form));
+  const { name, password, chosen, repeated, totp } = Object.fromEntries(new FormData(form));
   const secret = String(password).trim();
   const isFirst = ONE_TIME_SECRET.test(secret);
   if (isFirst && chosen !== repeated) return showLogin("The new passwords differ.", true);
+  if (factor?.name !== name) factor = undefined;
+  const code = factor && { totp, secret: factor.enrolment?.secret };
   const message = await openSession(
-    isFirst && chosen ? { name, password: chosen, one_time_secret: secret } : { name, password },
+    isFirst && chosen
+      ? { name, password: chosen, one_time_secret: secret }
+      : { name, password, ...code },
   );
-  if (message) showLogin(isFirst && chosen === undefined ? "" : message, isFirst);
+  if (message && factor) showLogin(message);
+  else if (message) showLogin(isFirst && chosen === undefined ? "" : message, isFirst);
 }
 
 const newPasswordFields = html`<p class="notice busy" role="status">
@@ -197,6 +228,7 @@ function showLogin(message, isFirst = false) {
         />
       </div>
       ${isFirst ? newPasswordFields : null}
+      ${factor ? codeFields("login-totp", factor.enrolment) : null}
       ${message ? html`<p class="notice bad" role="alert">${message}</p>` : null}
       <div class="row">
         <button class="primary">Log in</button>
@@ -213,6 +245,7 @@ function showLogin(message, isFirst = false) {
   );
   if (!dialog.open) dialog.showModal();
   if (isFirst) document.getElementById("login-chosen")?.focus();
+  document.getElementById("login-totp")?.focus();
 }
 
 /** Renews the session on user input only, so that an idle tab expires despite its polling. */

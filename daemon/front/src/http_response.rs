@@ -170,7 +170,9 @@ pub fn unauthorized(basic: Option<&'static str>) -> HttpResponse {
 pub fn login_failure(error: &LoginError) -> HttpResponse {
     match error {
         LoginError::Wrong => unauthorized(None),
-        LoginError::Refused(_) => unauthorized_because(&error.to_string(), None),
+        LoginError::Refused(_) | LoginError::CodeRequired => {
+            unauthorized_because(&error.to_string(), None)
+        }
         LoginError::NoMaster | LoginError::Unavailable(_) => unavailable(&error.to_string()),
     }
 }

@@ -176,13 +176,19 @@ pub enum LoginError {
     /// The directory or the provider fails. The client gets HTTP 503.
     #[error("{}: {}", sign_on::UNAVAILABLE, .0)]
     Unavailable(String),
+    /// The password is right, but no login by itself. The client gets HTTP 401.
+    #[error(
+        "{}: this user needs a second factor. Run `tiebeam login`, or give a token as the password",
+        sign_on::REFUSED
+    )]
+    CodeRequired,
 }
 
 impl LoginError {
     /// The error of a method that logs in.
     pub fn to_rpc_error(&self) -> RpcError {
         match self {
-            LoginError::Wrong | LoginError::Refused(_) => {
+            LoginError::Wrong | LoginError::Refused(_) | LoginError::CodeRequired => {
                 RpcError::new(ErrorCode::LoginRequired, self.to_string())
             }
             LoginError::NoMaster => RpcError::new(ErrorCode::TooBusy, "too many logins wait"),

@@ -193,6 +193,7 @@ pub static JOBS: &[&Job] = &[
     &crate::users::sign_on::OIDC_REMOVE,
     &crate::users::sign_on::OIDC_SET,
     &crate::users::user_passwd::JOB,
+    &crate::users::second_factor_jobs::REMOVE,
     &crate::firmware::vcenter_remove::JOB,
     &crate::firmware::vcenter_set::JOB,
     &crate::firmware::vcenter_sync::JOB,
@@ -222,6 +223,7 @@ pub fn find_public_or_internal_job(name: &str) -> Option<&'static Job> {
     let unlisted = [
         &crate::users::user_init::USER_INIT,
         &crate::users::external::SYNC,
+        &crate::users::second_factor_jobs::ENROL,
         &device_claim::JOB,
         &device_repin::JOB,
         &firmware_image_add::JOB,

@@ -57,6 +57,7 @@ pub use shared::closest_permit::denial_hint;
 pub use shared::old_secrets::{Redactor, has_withheld_part};
 pub use shared::teams::team_of;
 pub use shared::token_rule::job_creates_credentials;
+pub use users::second_factor_jobs::ENROL as USER_TOTP_ENROL;
 pub use users::user_init::USER_INIT;
 
 #[cfg(test)]

@@ -126,7 +126,7 @@ impl BearerTokenClaims {
 
 /// For the token of a web console session, returns the id of the login token from which it was
 /// derived. For any other token, returns `id` itself.
-fn root_token_id(id: &str) -> &str {
+pub fn root_token_id(id: &str) -> &str {
     id.split_once(ID_SEPARATOR).map_or(id, |(root, _)| root)
 }
 

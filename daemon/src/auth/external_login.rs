@@ -75,7 +75,7 @@ impl Authenticator {
     ) -> Result<AuthenticatedLogin, LoginError> {
         let PasswordAttempt { name, source, .. } = *attempt;
         if let Some(account) = self.cached_account(attempt) {
-            if self.flush_preceding_login_failures(name, source) {
+            if !account.needs_code && self.flush_preceding_login_failures(name, source) {
                 self.audit_external_login(name, &account.name, source, "ldap").await;
             }
             return Ok(new_login(account, AuthMethod::Basic));
@@ -89,8 +89,10 @@ impl Authenticator {
         match self.cache.verify_once(key, ask).await {
             LoginVerificationResult::Right => {
                 let account = self.cached_account(attempt).ok_or(LoginError::NoMaster)?;
-                self.flush_preceding_login_failures(name, source);
-                self.audit_external_login(name, &account.name, source, "ldap").await;
+                if !account.needs_code {
+                    self.flush_preceding_login_failures(name, source);
+                    self.audit_external_login(name, &account.name, source, "ldap").await;
+                }
                 Ok(new_login(account, AuthMethod::Basic))
             }
             LoginVerificationResult::Wrong => {

@@ -12,6 +12,7 @@ mod access_audit;
 mod api_token_login;
 pub mod audit_event_aggregation;
 pub mod bearer_token;
+mod bucket_login;
 pub mod external_login;
 mod id_token;
 pub mod ldap;
@@ -22,6 +23,7 @@ pub mod login_cache;
 pub mod login_throttle;
 pub mod oidc;
 pub mod password;
+pub mod totp;
 
 pub use audit_event_aggregation::AccessAuditEventKind;
 pub use password::{PasswordError, check_imported_hash};
@@ -65,6 +67,7 @@ const AUDIT_SYNC_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The audit trail's name for a login by token.
 const BEARER: &str = "bearer";
+const TOTP: &str = "totp";
 
 /// The name of uid 0.
 pub const ROOT: &str = "root";
@@ -81,6 +84,8 @@ pub struct LoginAccount {
     pub hash: Option<String>,
     /// The user's uid on the nodes, if any.
     pub userid: Option<u32>,
+    /// Whether a right password is only the first half of a login.
+    pub needs_code: bool,
 }
 
 /// Looks up users in the latest applied State. All methods read from memory and never block.
@@ -115,6 +120,8 @@ pub struct AuthenticatedLogin {
     pub caller: AuthenticatedCaller,
     /// A new argon2id hash that should replace the user's imported crypt hash.
     pub rehash: Option<Secret<String>>,
+    /// As in [`LoginAccount`]. Such a login by password is not in the audit trail yet.
+    pub needs_code: bool,
 }
 
 impl std::fmt::Debug for AuthenticatedLogin {
@@ -301,8 +308,10 @@ impl Authenticator {
         let Some(account) = account else {
             return Err(self.audit_and_delay_rejection(user, &network, source, began).await);
         };
-        let follows_failures = self.flush_preceding_login_failures(user, source);
-        if verification != CredentialCacheOutcome::Cached || follows_failures {
+        if !account.needs_code
+            && (self.flush_preceding_login_failures(user, source)
+                || verification != CredentialCacheOutcome::Cached)
+        {
             self.audit_login(user, user, source, AuthMethod::Basic.name());
         }
         let rehash = if rehash_wanted { self.passwords.hash(password).await.ok() } else { None };
@@ -324,6 +333,17 @@ impl Authenticator {
             self.logins.lock().close_window(AccessAuditEventKind::Login, user, source);
         self.spool_audit_records(earlier_logins);
         true
+    }
+
+    /// Records how the second half of a login has ended.
+    pub async fn audit_code(&self, user: &str, source: &str, is_accepted: bool) {
+        if is_accepted {
+            self.flush_preceding_login_failures(user, source);
+            self.audit_login(user, user, source, TOTP);
+        } else {
+            self.record_audit_event(AccessAuditEventKind::LoginFailed, user, source, Some(TOTP));
+        }
+        self.wait_for_audit_sync().await;
     }
 
     /// `typed` is the name under which this source's failures were counted.
@@ -353,38 +373,6 @@ impl Authenticator {
         let delay = self.throttle.lock().record_failure(user, network, self.now_ms());
         tokio::time::sleep(delay.saturating_sub(began.elapsed())).await;
         LoginDenied::Credentials
-    }
-
-    /// Throttles and audits a login to a file bucket. The caller has already checked the password,
-    /// and passes the result as `is_right`. Run this in its own task, so that a client cannot skip
-    /// the failure delay by disconnecting.
-    ///
-    /// # Errors
-    /// The password is wrong, or the source has too many failed logins in progress.
-    pub async fn throttle_and_audit_bucket_login(
-        &self,
-        (user, password_key): (&str, &str),
-        credential_revision: u64,
-        is_right: bool,
-        source: &str,
-    ) -> Result<AuthenticatedCaller, LoginDenied> {
-        let network = LoginThrottleSubnet::from_source(source);
-        // Hold the throttle's slot until the delay for a wrong password has passed. Passwords of
-        // file buckets are checked without a slow hash, so the limited number of slots is the only
-        // bound on the rate of guesses.
-        let login = format!("{user} {password_key}");
-        let slot = LoginThrottleSlotGuard::begin(&self.bucket_throttle, &login, &network).await;
-        let _slot = slot.ok_or(LoginDenied::Busy)?;
-        if !is_right {
-            return Err(self
-                .audit_and_delay_rejection(user, &network, source, Instant::now())
-                .await);
-        }
-        let name = user.to_owned();
-        let account =
-            LoginAccount { name, enabled: true, credential_revision, hash: None, userid: None };
-        self.audit_login_deduplicated(&account, &AuthMethod::Basic, source);
-        Ok(new_login(account, AuthMethod::Basic).caller)
     }
 
     async fn login_by_token(
@@ -601,7 +589,7 @@ fn new_login(account: LoginAccount, via: AuthMethod) -> AuthenticatedLogin {
     let credential_revision = account.credential_revision;
     let caller =
         AuthenticatedCaller { user: account.name, via, expires_us: None, credential_revision };
-    AuthenticatedLogin { caller, rehash: None }
+    AuthenticatedLogin { caller, rehash: None, needs_code: account.needs_code }
 }
 
 /// A login attempt in progress. Dropping it releases its slot in the throttle, even if the caller

@@ -24,6 +24,7 @@ impl UserAccountLookup for FakeUserStore {
             credential_revision: self.revision.load(Ordering::Relaxed),
             hash: hash.map(str::to_owned),
             userid,
+            needs_code: false,
         };
         match name {
             "alice" => Some(account(true, Some(&self.hash), Some(1001))),

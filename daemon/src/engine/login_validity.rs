@@ -93,7 +93,9 @@ fn login_status_at(
         AuthMethod::Bearer { token_id, .. } => auth::bearer_token::is_revoked(state, token_id),
         AuthMethod::ApiToken { id, .. } => !state.api_tokens.contains_key(id.as_str()),
         AuthMethod::Certificate { issuers, .. } => !accepts_client_cert(state, issuers),
-        AuthMethod::Basic | AuthMethod::Unix { .. } => false,
+        // A connection that a password has opened has no expiry.
+        AuthMethod::Basic => state.needs_code(&caller.user),
+        AuthMethod::Unix { .. } => false,
     };
     let same = state.user_entry_revision(&caller.user) == Some(caller.credential_revision);
     if revoked || !(same || caller.has_api_token()) || !state.is_user_enabled(&caller.user) {
@@ -132,7 +134,7 @@ mod tests {
             expires_us: None,
             credential_revision: revision,
         };
-        let login = auth::AuthenticatedLogin { caller, rehash: None };
+        let login = auth::AuthenticatedLogin { caller, rehash: None, needs_code: false };
         assert_eq!(verified_password_hash(&state, &login).as_deref(), Some("$6$x"));
         // The password is changed while the login is being verified.
         let count = path(&["users", "admin", "credential"]);

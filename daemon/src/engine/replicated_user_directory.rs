@@ -56,6 +56,7 @@ fn load_account(state: &State, name: &str) -> Option<LoginAccount> {
         enabled: state.is_user_enabled(name),
         credential_revision,
         hash: credential.and_then(|credential| credential.hash.clone()),
+        needs_code: state.needs_code(name),
         userid: id.and_then(|id| id.as_u64()).and_then(|id| u32::try_from(id).ok()),
     })
 }

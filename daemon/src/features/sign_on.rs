@@ -1,4 +1,4 @@
-//! The problems and metrics of LDAP and OpenID Connect. `controllers::ldap_check` finds leavers.
+//! The problems and metrics of LDAP, OpenID Connect and second factors.
 //!
 //! Everybody can read a problem, so the servers' names and answers are only in the node's log.
 
@@ -16,6 +16,13 @@ impl Feature for SignOn {
     fn problems(&self, _: &Engine, state: &State, add: AddProblem<'_>) {
         if !stopped_work(state).is_empty() {
             add(Problem::new("sign_on", STOPPED_WORK.to_owned()));
+        }
+        let mut factors = state.credentials.values().filter_map(|it| it.factor.as_ref());
+        if factors.any(|factor| factor.is_guessed()) {
+            let text = "somebody knows a user's password, and guesses codes of the second factor: \
+                user_list shows `totp_guessed`. Give that user a new password, and \
+                for LDAP run user_totp_remove too";
+            add(Problem::new("second_factor", text.to_owned()));
         }
     }
 

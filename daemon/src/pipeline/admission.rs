@@ -13,6 +13,7 @@ use crate::features::DueJob;
 use serde_json::Value;
 use std::sync::Arc;
 use tiebeam_core::State;
+use tiebeam_core::access::second_factor::SecondFactor;
 use tiebeam_core::job::call_validation::CallOptions;
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_executor::fault_injection::NoFaults;
@@ -22,10 +23,12 @@ use tiebeam_executor::job_call_admission::{
 use tiebeam_history::cause::Cause;
 use tiebeam_jobs::framework::environment::ChildJobOptions;
 use tiebeam_jobs::schedules::due_runs::DueScheduledRun;
+use tiebeam_jobs::shared::second_factor::needs_fresh_code;
 use tiebeam_jobs::shared::{approvals, authority};
 use tiebeam_proto::json::integers_fit_i64;
 use tiebeam_proto::record::{JobRecord, RequestFacts};
 use tiebeam_proto::{ErrorCode, RpcError, canonical, request_headers};
+use tiebeamd_front::service_trait::AuthMethod;
 use tiebeamd_front::service_trait::RpcCallContext;
 
 #[derive(Clone, Copy)]
@@ -65,19 +68,21 @@ pub(super) fn admit(
     match origin {
         Origin::Client(context) => {
             check_api_token(engine, context, &call)?;
+            check_fresh_code(engine, &state, context, &mut call)?;
             approval::check(engine, context, &mut call)?;
             approval::check_not_frozen(engine, &state, &call)?;
         }
         // The token of a join or of a first password is the permission.
         Origin::Hidden(context) => check_api_token(engine, context, &call)?,
+        Origin::Unrecorded(context) => check_fresh_code(engine, &state, context, &mut call)?,
         Origin::Child(parent, _) => approval::inherit(parent, &mut call),
         // The approval was needed when the schedule was set.
         Origin::Schedule(run) => {
             call.controls.scheduled = Some(run.claim.clone());
             call.withheld = run.undeclared_secrets(&state, job, &call.params)?;
         }
-        // A controller carries out what the configuration says. An unrecorded call changes nothing.
-        Origin::Controller(_) | Origin::Unrecorded(_) => {}
+        // A controller carries out what the configuration says.
+        Origin::Controller(_) => {}
     }
     Ok(call)
 }
@@ -214,6 +219,37 @@ fn check_api_token(
     };
     Origin::Client(context).audit_denial(engine, &call.user, name, None);
     Err(RpcError::new(ErrorCode::Forbidden, text).hint("log in with a password"))
+}
+
+/// A stolen session must not reach what the second factor guards. Only a job's writes show some of
+/// that, so the call is also marked.
+fn check_fresh_code(
+    engine: &Engine,
+    state: &State,
+    context: &RpcCallContext,
+    call: &mut AdmittedJobCall,
+) -> Result<(), RpcError> {
+    let Some(AuthMethod::Bearer { token_id, .. }) = context.caller.as_ref().map(|it| &it.via)
+    else {
+        return Ok(());
+    };
+    let session = crate::auth::bearer_token::root_token_id(token_id);
+    let is_fresh = |it: &SecondFactor| it.is_fresh(session, engine.applied.cluster_time_us());
+    if call.kwargs.dry_run || state.second_factor(&call.user).is_none_or(is_fresh) {
+        return Ok(());
+    }
+    let name = call.declaration.name;
+    // The retry of a call that has become a job starts nothing.
+    if needs_fresh_code(&state.config, name, &call.params) && call.existing_job_id(state).is_none()
+    {
+        let error = RpcError::new(ErrorCode::CodeRequired, format!("{name} needs a fresh code"));
+        return Err(error.field("code").hint("give it to user_verify, or log in again"));
+    }
+    if call.declaration.kind != tiebeam_proto::Kind::Read {
+        let headers = &mut Arc::make_mut(&mut call.request).headers;
+        headers.insert(request_headers::STALE_CODE.into(), "true".into());
+    }
+    Ok(())
 }
 
 /// Rejects integers that do not fit into `i64`, because XML-RPC has no larger ones.

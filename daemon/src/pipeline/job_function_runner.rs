@@ -25,13 +25,21 @@ pub async fn run_job_function(
 ) -> JobFunctionResult {
     #[cfg(feature = "crash-points")]
     tiebeamd_host::crash_point(&format!("plan.{}", job.declaration.name));
-    let JobExecutionIdentity { has_api_token, is_unrecorded, is_follow_up, exemption, .. } = facts;
+    let JobExecutionIdentity {
+        has_api_token,
+        has_stale_code,
+        is_unrecorded,
+        is_follow_up,
+        exemption,
+        ..
+    } = facts;
     let admission_warning = facts.admission_warning.clone();
     let reason = facts.reason.as_deref().map(Arc::from);
     let mut environment = DaemonJobEnvironment::new(engine.clone(), facts);
     environment.is_dry_run = dry_run;
     let mut run = Run::new(user.to_owned(), params.clone(), state, Arc::new(environment));
     run.has_api_token = has_api_token;
+    run.has_stale_code = has_stale_code;
     run.is_unrecorded = is_unrecorded;
     run.is_follow_up = is_follow_up;
     run.reason = reason;

@@ -304,6 +304,11 @@ fn run_restore(args: ClusterRestoreArgs) -> Result<(), Error> {
     if let count @ 1.. = state.api_tokens.len() {
         println!("API tokens: {count}. One that was revoked since the backup works again");
     }
+    if let count @ 1.. = state.credentials.values().filter(|it| it.factor.is_some()).count() {
+        println!(
+            "second factors: {count}. They are the backup's, and unreadable without its secrets"
+        );
+    }
     let store = tiebeamd_store::file_store::ContentAddressedFileStore::new(&options.data);
     let lacking =
         state.files.values().filter(|it| store.file_size(&it.sha256.to_string()).is_none());

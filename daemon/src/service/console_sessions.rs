@@ -57,6 +57,10 @@ pub async fn open_session(
         matches!(proof, WebConsoleLoginCredential::Login(RequestCredentials::Session { .. }));
     let caller = match proof {
         WebConsoleLoginCredential::Login(credentials) => {
+            // The master may have changed the user for this token, as an enrolment does.
+            if matches!(credentials, RequestCredentials::Bearer(_)) && !engine.is_master() {
+                Box::pin(engine.catch_up_to(tokio::time::Instant::now())).await;
+            }
             log_in(engine.clone(), credentials, source).await?
         }
         WebConsoleLoginCredential::Code(code) => log_in_by_code(&engine, &code, source).await?,

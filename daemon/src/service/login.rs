@@ -3,7 +3,7 @@
 use crate::auth::external_login::{Denial, PasswordAttempt, Verified, unavailable};
 use crate::auth::ldap::{Directory, Refusal};
 use crate::auth::oidc::{self, Provider};
-use crate::auth::{AuthenticatedLogin, LoginDenied};
+use crate::auth::{AuthenticatedLogin, LoginDenied, bearer_token};
 use crate::controllers::user_sync;
 use crate::engine::sign_on::{Fault, ldap_identity};
 use crate::engine::{Engine, login_validity};
@@ -26,7 +26,32 @@ async fn wait_for_replay(engine: &Engine) -> bool {
     engine.applied.state().applied >= index || wait().await.is_ok()
 }
 
+/// Whether a password has the form of a session's token, or of an API token.
+fn is_token(password: &str) -> bool {
+    split_token(password).is_some() || bearer_token::key_number(password).is_some()
+}
+
+/// Decides on the credentials of a request. They cannot carry a code, because they are repeated.
 pub(super) async fn authenticate(
+    engine: &Arc<Engine>,
+    credentials: RequestCredentials,
+    source: &str,
+) -> Result<AuthenticatedLogin, LoginError> {
+    match credentials {
+        RequestCredentials::Basic { user, password } if is_token(&password) => {
+            let login = first_factor(engine, RequestCredentials::Bearer(password), source).await?;
+            (login.caller.user == user).then_some(login).ok_or(LoginError::Wrong)
+        }
+        credentials => {
+            let is_password = matches!(credentials, RequestCredentials::Basic { .. });
+            let login = first_factor(engine, credentials, source).await?;
+            if is_password && login.needs_code { Err(LoginError::CodeRequired) } else { Ok(login) }
+        }
+    }
+}
+
+/// Checks the credentials alone. The caller must heed `needs_code` after a password.
+pub(super) async fn first_factor(
     engine: &Arc<Engine>,
     credentials: RequestCredentials,
     source: &str,
@@ -36,7 +61,7 @@ pub(super) async fn authenticate(
     let mut may_lack_login = is_stored && !wait_for_replay(engine).await;
     let mut token_id = None;
     match &credentials {
-        RequestCredentials::Basic { user, password } => {
+        RequestCredentials::Basic { user, password } if !is_token(password) => {
             if let Some(name) = directory_name(&engine.applied.state(), user) {
                 return Box::pin(by_directory(engine, (user, &name), password, source)).await;
             }

@@ -75,7 +75,7 @@ impl AccessResult {
 /// `admin`.
 type MethodRow = (&'static str, MethodAccess, fn(&str) -> Value);
 
-const METHODS: [MethodRow; 32] = [
+const METHODS: [MethodRow; 34] = [
     ("console_code", MethodAccess::LoggedIn, |_| json!([])),
     ("console_value", MethodAccess::LoggedIn, |_| json!(["80"])),
     ("events", MethodAccess::LoggedIn, |_| json!(["s0", 0])),
@@ -102,11 +102,13 @@ const METHODS: [MethodRow; 32] = [
     ("system.methodHelp", MethodAccess::LoggedIn, |_| json!(["job_list"])),
     ("system.methodSignature", MethodAccess::LoggedIn, |_| json!(["job_list"])),
     ("system.multicall", MethodAccess::LoggedIn, |_| json!([[]])),
+    ("totp_begin", MethodAccess::Everybody, |_| json!([])),
     ("unsubscribe", MethodAccess::LoggedIn, |_| json!(["s0"])),
     ("user_init", MethodAccess::Everybody, |_| json!([])),
     ("user_login", MethodAccess::Everybody, |_| json!([])),
     ("user_logout", MethodAccess::LoggedIn, |_| json!(["no token"])),
     ("user_state", MethodAccess::LoggedIn, |_| json!([])),
+    ("user_verify", MethodAccess::LoggedIn, |_| json!(["000000"])),
     ("values", MethodAccess::Administrators, |_| json!([{"paths": ["app"]}])),
 ];
 
@@ -232,7 +234,7 @@ fn assert_method_access(crowd: &PrincipalFixture) {
     let wrong: Vec<AccessMismatch> = columns.into_iter().flat_map(|(_, wrong)| wrong).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     let listed = crowd.node.call(&crowd.node.admin(), "system.listMethods", json!([]));
-    assert_eq!(listed, Ok(json!(METHODS.map(|(name, _, _)| name))));
+    assert_eq!(listed, Ok(json!(METHODS.map(|(name, _, _)| name)[..])));
 }
 
 fn print_table(people: &[TestPrincipal], columns: &[(Vec<String>, Vec<AccessMismatch>)]) {
@@ -353,7 +355,7 @@ fn assert_job_access(crowd: &PrincipalFixture) {
     api_tokens::assert_refusals(crowd);
     // No caller may start the daemon's internal jobs.
     for method in ["job_start", "job_exec"] {
-        for job in ["user_init", "user_sync"] {
+        for job in ["firmware_image_add", "user_init", "user_sync", "user_totp_enrol"] {
             let error = crowd.node.call(&crowd.node.admin(), method, json!([job]));
             assert_eq!(error.expect_err("no job")["code"], -32001);
         }

@@ -13,6 +13,7 @@ from lab.cluster import PASSWORD, PATIENCE, own_address
 from lab.furnished import WITH_BMC, open_furnished
 from lab.neighbour import certificate
 from lab.systemctl import UNIT
+from lab.totp import enrol
 
 pytestmark = pytest.mark.long
 # A job with such a word in its name or its summary must be in `SAYS` or in `NOT_TAKING`.
@@ -96,6 +97,7 @@ SAYS = {
     "user_ldap_remove": "remove sign_on/ldap",
     "user_oidc_remove": "remove sign_on/oidc",
     "user_passwd": "it replaces the password of alice, and ends their sessions",
+    "user_totp_remove": "it removes the second factor of alice for good",
     "vcenter_remove": "remove vcenters/vc1",
 }
 
@@ -127,6 +129,7 @@ def set_up_values(examples, cluster):
 
 def set_up_access(examples, cluster):
     examples.run("user_create", password=PASSWORD, login_enabled=True)
+    enrol(cluster, "alice")
     examples.run("token_create")
     examples.run("group_create")
     examples.override("permit_revoke", permit=examples.run("permit_issue").output["permit"])
@@ -169,7 +172,7 @@ def leave_a_lock_in_doubt(examples, cluster):
     try:
         params = {"service": UNIT, "nodes": [silent.id]}
         job = cluster.client.start("service_restart", params, deadline_s=10)
-        assert cluster.result(job).name == "INDETERMINATE"
+        assert (result := cluster.result(job)).name == "INDETERMINATE", result
         examples.override("lock_release", job_id=job)
         return said_by(examples, "lock_release")
     finally:

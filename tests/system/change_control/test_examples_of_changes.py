@@ -10,12 +10,13 @@ import pytest
 
 from change_control.examples import Coverage, Examples
 from lab import databases
-from lab.cluster import Node, lacking, own_address, wait_for
+from lab.cluster import PASSWORD, Node, lacking, own_address, wait_for
 from lab.neighbour import certificate
 from lab.outputs import compare, holds
 from lab.plugins import EXAMPLES
 from lab.site import open_site
 from lab.slapd import group_dn, open_slapd
+from lab.totp import enrol
 
 coverage = Coverage("modify")
 covers = coverage.covers
@@ -131,7 +132,15 @@ def test_settings_and_feeds(examples):
     change_each(examples, "general_settings job_retention feed_set feed_remove")
 
 
-@covers("group_create", "group_delete", "user_create", "user_passwd", "user_modify", "user_delete")
+@covers(
+    "group_create",
+    "group_delete",
+    "user_create",
+    "user_passwd",
+    "user_modify",
+    "user_delete",
+    "user_totp_remove",
+)
 @holds("user_info", "user_list", "group_info", "group_list", "right_check", "right_check refused")
 def test_users_and_groups(examples, cluster):
     change_each(examples, "group_create group_delete user_create user_passwd")
@@ -140,7 +149,9 @@ def test_users_and_groups(examples, cluster):
     examples.read_each("user_info user_list group_list right_check")
     examples.read("group_info", groupname="monitor")
     examples.read("right_check refused", username="alice")
-    change_each(examples, "user_modify user_delete")
+    cluster.output("user_passwd", username="alice", password=PASSWORD)
+    enrol(cluster, "alice")
+    change_each(examples, "user_totp_remove user_modify user_delete")
 
 
 @covers("user_ldap_set", "user_ldap_remove", "user_oidc_set", "user_oidc_remove")

@@ -10,16 +10,19 @@ from lab.browser import (
     card,
     choose_in_account,
     edit_value,
+    fill,
     findings,
     log_in,
     row,
     save_value,
     shown_job,
 )
+from lab.cluster import PASSWORD
 from lab.nginx import manuals_proxy
 from lab.oidc import new_verifier, open_provider
 from lab.slapd import group_dn, open_slapd
 from lab.team import issue_permits
+from lab.totp import Clock, Factor
 from sign_on.logins import rpc
 
 
@@ -170,3 +173,36 @@ def test_a_login_behind_nginx_survives_the_death_of_its_node(profile, cluster, f
         expect(row(page, "ann")).to_contain_text("OIDC")
         assert page.url == f"{public}/console/access"
         page.close()
+
+
+def test_the_form_enrols_a_factor_and_a_job_asks_for_a_fresh_code(
+    profile, make_cluster, sources, tmp_path
+):
+    clock = Clock(tmp_path)
+    cluster = make_cluster(environment=sources | clock.environment)
+    cluster.client.config_set("app/port", 1)
+    login = {"totp_groups": ["exaadm"], "totp_jobs": ["config_set", "config_change"]}
+    cluster.client.login()
+    cluster.output("general_settings", changes={"login": login})
+    page = profile.open(cluster.nodes[0], "config/app", user=None)
+    page.get_by_label("User").fill("admin")
+    page.get_by_label("Password").fill(PASSWORD)
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("img", name="QR code")).to_be_visible()
+    factor = Factor(page.locator("dialog code").inner_text(), clock)
+
+    def type_code(code):
+        page.get_by_label("Code", exact=True).fill(code)
+        page.keyboard.press("Enter")
+
+    type_code(factor.wrong_code())
+    expect(page.get_by_role("alert")).to_contain_text("The code is wrong")
+    type_code(factor.code())
+    edit_value(page, "port")
+    clock.advance(400)
+    fill(page, value="2")
+    button(page, "Save").click()
+    expect(page.locator("dialog[open]")).to_contain_text("needs a fresh code")
+    type_code(factor.code())
+    expect(page.locator(".editor")).to_have_count(0)
+    expect(row(page, "port").first).to_contain_text("2")

@@ -1408,8 +1408,8 @@ class BuiltInJobs(Generic[R]):
         Store a device profile, a program or an advice rule. Replaces the entire definition. A
         profile contains fields of `device_set`, and the profile `default` supplies the fields that
         other profiles lack. A program has the form `{argv, on, reads, timeout_s, credential, acts,
-        rekeys, params}`. It is a check for `device_status` or, with `acts`, an action for
-        `device_run`. An advice rule has the form `{when, do, with}` or `{when, say}`.
+        rekeys, params}`. It is a check for `device_status` or, with `acts` or `reads: lines`, is
+        started by `device_run`. An advice rule has the form `{when, do, with}` or `{when, say}`.
 
         Args:
             what: the kind of definition: profile, program or advice ["profile", "program",
@@ -1518,7 +1518,8 @@ class BuiltInJobs(Generic[R]):
         Args:
             devices: the devices: names, ranges such as n[01-20], `all`, `group:g`, `label=value`,
                 `maker=GIGA*`, `failed:JOB`, `!not-these`
-            by: list by device or by group (default: device) ["device", "group"]
+            by: list by device or by group, or list the checks (default: device) ["device", "group",
+                "check"]
             details: add each device's `labels` (default: false)
         """
     def device_power(
@@ -1653,8 +1654,8 @@ class BuiltInJobs(Generic[R]):
     ) -> R:
         """
         Run a program for devices, such as a reimage, loan or return. The program must have been
-        defined by `device_define` with `acts: true`. Exit status 0 means success. Returns `{device:
-        {result, by, output}}`.
+        defined by `device_define` with `acts: true`, or with `reads: lines` to follow a log. Exit
+        status 0 means success. Returns `{device: {result, by, output}}`.
 
         Args:
             devices: the devices: names, ranges such as n[01-20], `all`, `group:g`, `label=value`,
@@ -2059,10 +2060,11 @@ class BuiltInJobs(Generic[R]):
         download: bool | None = ...,
     ) -> R:
         """
-        Load firmware images. Reads a Dell catalog, an HPE fwpkg, a zip file, an rpm or a JSON
-        description, or all such files in a directory. A bare image file requires `image` and
-        `fields`. From a catalog, the job loads the packages that fit a registered device. Returns
-        `{added, known, refused}`, plus `skipped` for a catalog.
+        Load firmware images. Reads a Dell catalog, a yum repository's repomd.xml, an HPE fwpkg, a
+        zip file, an rpm or a JSON description, or all such files in a directory. A bare image file
+        requires `image` and `fields`. From a catalog, the job loads the packages that fit a
+        registered device. If it refuses an image, it keeps the others and fails. Returns `{added,
+        known, refused, skipped}`.
 
         Args:
             from_: the source: a path below images.folder, https://… or s3://VOLUME/…
@@ -2779,6 +2781,7 @@ class BuiltInJobs(Generic[R]):
         s3_secret_key: str | None = ...,
         region: str | None = ...,
         authority: str | None = ...,
+        passphrase: str | None = ...,
         owner: Any | None = ...,
         allowed_users: Any | None = ...,
         labels: Any | None = ...,
@@ -2801,6 +2804,8 @@ class BuiltInJobs(Generic[R]):
             region: the region used to sign requests (default: that in Amazon's URL, or us-east-1)
             authority: the CA certificate for the server, in PEM format (default: the system's CA
                 certificates)
+            passphrase: encrypts the backups of databases; keep a copy outside the cluster (default:
+                none)
             owner: accepted for ConfD's scripts, and ignored with a warning
             allowed_users: accepted for ConfD's scripts, and ignored with a warning
             labels: accepted for ConfD's scripts, and ignored with a warning
@@ -2812,7 +2817,8 @@ class BuiltInJobs(Generic[R]):
         remote_volume_id: int | str | None = ...,
     ) -> R:
         """
-        Show a remote volume. Returns `{name, id, type, url, credential, region, authority}`.
+        Show a remote volume. Returns `{name, id, type, url, credential, region, authority,
+        encrypted}`.
 
         Args:
             remote_volume_name: the volume's name
@@ -3700,6 +3706,18 @@ class BuiltInJobs(Generic[R]):
             username: the name of the user
             password: the new password
             encode_passwd: set to false if `password` is already a hash (default: true)
+        """
+    def user_totp_remove(
+        self, *,
+        username: str,
+    ) -> R:
+        """
+        Remove a user's second factor. Ends the user's sessions, and a pause after wrong codes. A
+        member of `login.totp_groups` enrols again at the next login. API tokens may not run this
+        job.
+
+        Args:
+            username: the name of the user
         """
     def vcenter_remove(
         self, *,

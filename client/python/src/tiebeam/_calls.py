@@ -278,7 +278,7 @@ class Calls(HistoryCalls):
 
     # The caller
 
-    def login(self, ttl_s: int | None = None) -> Steps[Login]:
+    def login(self, ttl_s: int | None = None, *, code: str | None = None) -> Steps[Login]:
         """Exchanges the password for a token and sends that from now on.
 
         Checking a password is slow on purpose; a token is checked at once. When it expires the
@@ -286,12 +286,21 @@ class Calls(HistoryCalls):
 
         Args:
             ttl_s: The token's life in seconds; the cluster's default is 8 hours.
+            code: The code of the user's second factor. Such a login is not renewed by itself.
 
         Raises:
+            CodeRequired: The user has a second factor, and the code is missing or wrong.
             ValueError: The client was made without a user and password.
         """
         user, password = self.protocol.credentials.password()
-        return (yield from self.protocol.login(user, password, ttl_s))
+        return (yield from self.protocol.login(user, password, ttl_s, code=code))
+
+    def verify(self, code: str) -> Steps[None]:
+        """Gives a code of the second factor, after a job has raised `CodeRequired`.
+
+        It lasts five minutes.
+        """
+        yield from self.protocol.run(Call("user_verify", [code], Resend.UNSENT))
 
     def logout(self) -> Steps[None]:
         """Revokes the current token, if any. Later calls use the password again."""

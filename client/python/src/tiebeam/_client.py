@@ -167,6 +167,7 @@ class _BaseClient:
     events = stream(Calls.events)
     login = operation(Calls.login)
     logout = operation(Calls.logout)
+    verify = operation(Calls.verify)
     state = operation(Calls.state)
     user_init = operation(Calls.user_init)
     config_get = operation(Calls.config_get)

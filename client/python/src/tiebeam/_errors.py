@@ -241,6 +241,13 @@ class OutcomeUnknown(RpcError):
     name = "outcome_unknown"
 
 
+class CodeRequired(RpcError):
+    """The call needs a code of the second factor: see `Client.login` and `Client.verify`."""
+
+    code = -32011
+    name = "code_required"
+
+
 _BY_CODE: dict[int, type[RpcError]] = {
     cls.code: cls
     for cls in (
@@ -259,6 +266,7 @@ _BY_CODE: dict[int, type[RpcError]] = {
         LoginRequired,
         TooLarge,
         OutcomeUnknown,
+        CodeRequired,
     )
 }
 

@@ -268,12 +268,23 @@ class Protocol:
         raise AssertionError("the rounds never end by themselves")
 
     def login(
-        self, user: str, password: str, ttl_s: int | None, budget_s: float | None = None
+        self,
+        user: str,
+        password: str,
+        ttl_s: int | None,
+        budget_s: float | None = None,
+        code: str | None = None,
     ) -> Steps[Login]:
-        """Obtains a token and uses it from now on. A retry at worst leaves an unused token."""
+        """Obtains a token and uses it from now on.
+
+        A retry at worst leaves an unused token, but a code counts only once.
+        """
         params: list[Any] = [user, password] if ttl_s is None else [user, password, ttl_s]
+        resend = Resend.FREELY
+        if code is not None:
+            params, resend = [user, password, ttl_s, code], Resend.UNSENT
         answer = yield from self.run(
-            Call("user_login", params, Resend.FREELY, login=False, budget_s=budget_s)
+            Call("user_login", params, resend, login=False, budget_s=budget_s)
         )
         login = login_from_wire(answer)
         self.credentials.adopt(login, ttl_s)

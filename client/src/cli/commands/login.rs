@@ -28,6 +28,7 @@ use tiebeam_proto::{ErrorCode, RpcError, jobfile, sign_on};
 /// user to ~/.config/tiebeam/client.yaml and the token to a file beside it, readable by you only.
 /// It is for this cluster: a call to another one (--url, --ca) does not send it.
 /// A new user gives the one-time secret as the password, and then chooses a password.
+/// A user with a second factor is asked for its code, on standard input.
 ///
 ///   tiebeam login admin --url n11 --url n12 --ca ca.pem
 ///   tiebeam login --sso --url n11 --ca ca.pem
@@ -47,6 +48,9 @@ pub struct LoginCommand {
     /// Set your first password from this file, and give the one-time secret as the password
     #[arg(long, value_name = "FILE", conflicts_with = "sso")]
     new_password_file: Option<PathBuf>,
+    /// Set up a second factor, even if your groups need none
+    #[arg(long, conflicts_with = "sso")]
+    enrol: bool,
 }
 
 /// Revoke the token of the last login
@@ -105,7 +109,11 @@ impl LoginCommand {
         user: &str,
         file: Option<PathBuf>,
     ) -> Result<Login, CliError> {
-        let log_in = |password| client.login(user, password, self.ttl.map(Duration::from_secs));
+        let lifetime = self.ttl.map(Duration::from_secs);
+        let log_in = |password| client.login(user, password, lifetime);
+        let finish = |password, first| {
+            super::login_code::finish(client, (user, password), (lifetime, self.enrol), first)
+        };
         let given = read_password(user, file.clone())?;
         let chosen = match self.new_password_file.clone() {
             Some(new_file) => read_password(user, Some(new_file))?,
@@ -119,7 +127,7 @@ impl LoginCommand {
                         "a one-time secret needs --new-password-file",
                     ));
                 }
-                ended => return Ok(ended?),
+                ended => return finish(&given, ended),
             },
         };
         match client.call("user_init", json!([user, given.expose().trim(), chosen.expose()]), false)
@@ -128,7 +136,7 @@ impl LoginCommand {
                 "the one-time secret is wrong, used or expired",
                 &format!("an administrator can set a password with `tiebeam user passwd {user}`"),
             )),
-            ended => Ok(ended.and_then(|_| log_in(&chosen))?),
+            ended => finish(&chosen, ended.and_then(|_| log_in(&chosen))),
         }
     }
 }

@@ -19,6 +19,7 @@ pub mod help;
 pub mod history;
 pub mod list_available_jobs;
 pub mod login;
+mod login_code;
 mod machine_lines;
 pub mod man_pages;
 mod next_step;

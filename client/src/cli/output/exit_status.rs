@@ -84,7 +84,9 @@ impl CliExitStatus {
             | ErrorCode::InvalidParameter
             | ErrorCode::UnknownJobId
             | ErrorCode::TooLarge => CliExitStatus::Usage,
-            ErrorCode::Forbidden | ErrorCode::LoginRequired => CliExitStatus::Forbidden,
+            ErrorCode::Forbidden | ErrorCode::LoginRequired | ErrorCode::CodeRequired => {
+                CliExitStatus::Forbidden
+            }
             ErrorCode::NoMaster | ErrorCode::TooBusy => CliExitStatus::Unreachable,
             ErrorCode::Internal | ErrorCode::Conflict => CliExitStatus::JobFailed,
             ErrorCode::OutcomeUnknown => CliExitStatus::Indeterminate,

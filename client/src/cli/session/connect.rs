@@ -5,6 +5,7 @@ use crate::cli::output::cli_error::CliError;
 use crate::cli::output::progress_bar;
 use crate::connection_target::ClusterConnectionTarget;
 use crate::{Error, blocking};
+use std::io::IsTerminal;
 use std::time::Duration;
 use tiebeam_proto::{ErrorCode, RpcError};
 
@@ -22,6 +23,13 @@ impl ClusterConnectionTarget {
                 crate::cli::output::output_settings::print_stderr(&format!(
                     "{error}; waiting for a member that answers …\n"
                 ));
+            });
+        }
+        // A script's standard input is not for codes.
+        if std::io::stdin().is_terminal() {
+            builder = builder.when_code_required(|refusal| {
+                let code = crate::cli::output::prompt::read_line(&format!("{}: ", refusal.message));
+                code.ok().filter(|code| !code.trim().is_empty())
             });
         }
         // Disable node discovery, which would be useless here: discovery runs after a call, and by

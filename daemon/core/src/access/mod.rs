@@ -4,5 +4,6 @@ pub mod api_tokens;
 pub mod credential_expiry;
 pub mod permit_index;
 pub mod permits;
+pub mod second_factor;
 pub mod user_changes;
 pub mod user_name_reuse;

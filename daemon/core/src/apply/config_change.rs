@@ -3,6 +3,7 @@
 
 use crate::access::api_tokens::{ApiToken, ApiTokens};
 use crate::access::permits::Permits;
+use crate::access::second_factor::SecondFactor;
 use crate::access::user_name_reuse::AccountDiff;
 use crate::bucket_files::{self, BucketFileChange};
 use crate::config::path::{ConfigPath, without_descendants};
@@ -174,11 +175,11 @@ impl State {
                 touched.insert(at);
             }
             PlannedStateWrite::Credential { user, hash, one_time } => {
-                let credential = self.new_credential(hash.clone(), one_time.clone());
-                pending.credentials.insert(Arc::from(user.as_str()), credential);
+                pending.set_password(user, self.new_credential(hash.clone(), one_time.clone()));
             }
+            PlannedStateWrite::Factor { user, sealed } => pending.set_factor(user, sealed.clone()),
             PlannedStateWrite::CredentialRemove { user } => {
-                pending.credentials.remove(user.as_str());
+                drop(pending.credentials.remove(&**user))
             }
             PlannedStateWrite::JoinToken { id, token } => self.add_join_token(pending, id, token),
             PlannedStateWrite::JoinTokenUsed { id, key_hash } => {
@@ -236,7 +237,7 @@ impl State {
         let one_time_until =
             one_time.as_ref().and_then(|(_, lasts)| self.wall_clock_expiry(*lasts));
         let one_time = one_time.map(|(hash, lasts)| (hash, self.clock_us.saturating_add(lasts)));
-        UserPasswordCredential { hash, one_time, one_time_until }
+        UserPasswordCredential { hash, one_time, one_time_until, factor: None }
     }
 
     fn add_join_token(&self, pending: &mut StagedStateChanges, id: &str, token: &JoinToken) {
@@ -342,6 +343,19 @@ fn topmost_changed_path(config: &ConfigTree, at: &ConfigPath) -> ConfigPath {
         (top, node) = (top.child(&name), map.get(&name));
     }
     top
+}
+
+impl StagedStateChanges {
+    /// The user keeps a second factor. Whoever has guessed its codes knew only the old password.
+    fn set_password(&mut self, user: &str, mut credential: UserPasswordCredential) {
+        credential.factor = self.credentials.remove(user).and_then(|old| old.factor);
+        credential.factor.iter_mut().for_each(SecondFactor::end_pause);
+        self.credentials.insert(Arc::from(user), credential);
+    }
+
+    fn set_factor(&mut self, user: &str, sealed: Option<String>) {
+        self.credentials.entry(Arc::from(user)).or_default().factor = sealed.map(SecondFactor::new);
+    }
 }
 
 /// Drops the credentials, join tokens, API tokens and permits of deleted users. A user also counts

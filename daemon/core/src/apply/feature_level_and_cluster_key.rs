@@ -37,8 +37,8 @@ impl State {
     }
 
     pub(super) fn drop_one_time_secrets(&mut self) {
-        let without = |(user, UserPasswordCredential { hash, .. })| {
-            (user, UserPasswordCredential { hash, ..UserPasswordCredential::default() })
+        let without = |(user, UserPasswordCredential { hash, factor, .. })| {
+            (user, UserPasswordCredential { hash, factor, ..UserPasswordCredential::default() })
         };
         self.credentials = self.credentials.clone().into_iter().map(without).collect();
     }

@@ -169,6 +169,10 @@ impl State {
             Body::Fed(fed) => self.apply_advance_feed_cursor(fed),
             Body::Database(step) => self.apply_database_failover_step(entry, step),
             Body::Checkpoint(signed) => self.apply_checkpoint(entry, signed),
+            Body::Code(attempt) => {
+                self.apply_code_attempt(attempt);
+                ApplyResult::Done
+            }
             Body::TokenUsed(used) => {
                 self.set_api_token_last_used(&used.id);
                 ApplyResult::Done

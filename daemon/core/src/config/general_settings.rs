@@ -42,7 +42,7 @@ pub struct Setting {
 }
 
 /// Every setting.
-pub const SETTINGS: [Setting; 15] = [
+pub const SETTINGS: [Setting; 17] = [
     Setting {
         section: "approvals",
         key: "free_jobs",
@@ -140,6 +140,20 @@ pub const SETTINGS: [Setting; 15] = [
         kind: SettingType::Int(0, 315_360_000),
         default: "0",
         about: "How long, in seconds, a new API token may be valid; 0: no limit",
+    },
+    Setting {
+        section: "login",
+        key: "totp_groups",
+        kind: SettingType::Names,
+        default: "[]",
+        about: "The groups whose members need a second factor beside their password",
+    },
+    Setting {
+        section: "login",
+        key: "totp_jobs",
+        kind: SettingType::Names,
+        default: "[]",
+        about: "The jobs that need a fresh code from a user with a second factor",
     },
     Setting {
         section: "ssl",
@@ -248,6 +262,14 @@ pub fn integer_setting(config: &ConfigTree, section: &str, key: &str) -> u64 {
 pub fn string_setting(config: &ConfigTree, section: &str, key: &str) -> String {
     let setting = Setting::find(section, key).expect("the program asks for its own settings");
     setting.value_in(config).as_str().unwrap_or_default().to_owned()
+}
+
+/// The value of a list whose default is empty.
+pub fn names_setting(config: &ConfigTree, section: &str, key: &str) -> Vec<String> {
+    config
+        .get_by_segments(&["settings", section, key])
+        .and_then(|it| it.parse())
+        .unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -51,7 +51,7 @@ impl From<RpcError> for ApiHttpError {
             _ if error.is_no_such() => StatusCode::NOT_FOUND,
             ErrorCode::UnknownJobId => StatusCode::NOT_FOUND,
             ErrorCode::LoginRequired => StatusCode::UNAUTHORIZED,
-            ErrorCode::Forbidden => StatusCode::FORBIDDEN,
+            ErrorCode::Forbidden | ErrorCode::CodeRequired => StatusCode::FORBIDDEN,
             ErrorCode::Conflict => StatusCode::CONFLICT,
             ErrorCode::Internal => StatusCode::INTERNAL_SERVER_ERROR,
             // During a rolling upgrade, the jobs behind these routes do not exist until every node

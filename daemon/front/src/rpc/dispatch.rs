@@ -55,7 +55,7 @@ pub struct DispatchContext {
 
 /// Whether a method may be called without a login, if it is the only call in its request.
 pub fn is_login_exempt_method(method: &str) -> bool {
-    matches!(method, "user_login" | "user_init" | "oidc_begin" | "oidc_finish")
+    matches!(method, "user_login" | "user_init" | "oidc_begin" | "oidc_finish" | "totp_begin")
 }
 
 /// Decides whether a call needs the master or may run on any node. A multicall needs the master if

@@ -10,14 +10,14 @@ use crate::request::credentials::ParsedCredentials;
 use crate::request::router::authenticate;
 use crate::rpc::dispatch::DispatchContext;
 use crate::service_trait::{
-    CallPolicy, DaemonApiService, RequestCredentials, WebConsoleLoginCredential,
+    CallPolicy, DaemonApiService, LoginError, RequestCredentials, WebConsoleLoginCredential,
 };
 use http::header::{COOKIE, HeaderValue, SET_COOKIE};
 use http::request::Parts;
 use http::{HeaderMap, Method, StatusCode};
 use hyper::body::Incoming;
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_proto::limits::OIDC_BODY_BYTES_MAX;
 use tiebeam_proto::{ErrorCode, Params};
@@ -35,6 +35,12 @@ struct WebConsoleLoginForm {
     password: Option<String>,
     /// Makes `password` the first one of a new user.
     one_time_secret: Option<String>,
+    /// A code of the second factor, which is empty until the user has been asked.
+    totp: Option<String>,
+    /// Asks for a new secret for the user of this name.
+    enrol: Option<String>,
+    /// The secret of a second factor that this login enrols.
+    secret: Option<String>,
     code: Option<String>,
     /// Begins a login by OpenID Connect.
     challenge: Option<String>,
@@ -103,23 +109,17 @@ pub async fn handle_session(
             return end_session(connection, parts, token, key).await;
         }
         (&Method::DELETE, ..) => return http_response::unauthorized(None),
-        (_, Some(WebConsoleLoginForm { name: Some(user), password, one_time_secret, .. }), _) => {
-            if let Some(secret) = one_time_secret
-                && let params = [Some(user.clone()), Some(secret), password.clone()]
-                && let Err(error) = call_without_login(connection, parts, "user_init", params).await
-            {
-                return error;
+        (_, Some(form @ WebConsoleLoginForm { name: Some(_), .. }), _) => {
+            match password_credentials(connection, parts, form).await {
+                Ok(credentials) => WebConsoleLoginCredential::Login(credentials),
+                Err(answer) => return answer,
             }
-            let password = Zeroizing::new(password.unwrap_or_default());
-            WebConsoleLoginCredential::Login(RequestCredentials::Basic { user, password })
+        }
+        (_, Some(WebConsoleLoginForm { enrol: Some(name), .. }), _) => {
+            return begin(connection, parts, "totp_begin", name).await;
         }
         (_, Some(WebConsoleLoginForm { challenge: Some(challenge), .. }), _) => {
-            return match call_without_login(connection, parts, "oidc_begin", [Some(challenge)])
-                .await
-            {
-                Ok(begun) => http_response::json(StatusCode::OK, &begun),
-                Err(answer) => answer,
-            };
+            return begin(connection, parts, "oidc_begin", challenge).await;
         }
         (
             _,
@@ -150,8 +150,48 @@ pub async fn handle_session(
         Ok((token, about)) => {
             with_session_cookie(http_response::json(StatusCode::OK, &about), service, &token)
         }
+        Err(LoginError::CodeRequired) => code_required(&json!({})),
         Err(error) => http_response::login_failure(&error),
     }
+}
+
+/// Passes on the answer of a method that begins a login.
+async fn begin(
+    connection: &AcceptedHttpConnection,
+    parts: &Parts,
+    method: &str,
+    argument: String,
+) -> HttpResponse {
+    match call_without_login(connection, parts, method, [Some(argument)]).await {
+        Ok(begun) => http_response::json(StatusCode::OK, &begun),
+        Err(answer) => answer,
+    }
+}
+
+/// Asks the page for a code. `about` has the reason, and says whether the user must enrol.
+fn code_required(about: &Value) -> HttpResponse {
+    http_response::json(StatusCode::PRECONDITION_REQUIRED, about)
+}
+
+/// Without a second factor, this node checks the password itself, so a login needs no master.
+async fn password_credentials(
+    connection: &AcceptedHttpConnection,
+    parts: &Parts,
+    form: WebConsoleLoginForm,
+) -> Result<RequestCredentials, HttpResponse> {
+    let WebConsoleLoginForm { name, password, one_time_secret, totp, secret, .. } = form;
+    if one_time_secret.is_some() {
+        let params = [name.clone(), one_time_secret, password.clone()];
+        call_without_login(connection, parts, "user_init", params).await?;
+    }
+    let Some(code) = totp else {
+        let password = Zeroizing::new(password.unwrap_or_default());
+        return Ok(RequestCredentials::Basic { user: name.unwrap_or_default(), password });
+    };
+    let params = [name, password, None, Some(code).filter(|it| !it.is_empty()), secret];
+    let login = call_without_login(connection, parts, "user_login", params).await?;
+    let token = login["token"].as_str().unwrap_or_default();
+    Ok(RequestCredentials::Bearer(Zeroizing::new(token.to_owned())))
 }
 
 async fn call_without_login<const N: usize>(
@@ -167,6 +207,9 @@ async fn call_without_login<const N: usize>(
     context.dispatch_rpc_call(method, params).await.map_err(|error| {
         match (context.sign_on_error.get(), error.code) {
             (Some(error), _) => http_response::login_failure(error),
+            (None, ErrorCode::CodeRequired) => {
+                code_required(&json!({"message": error.message, "field": error.field}))
+            }
             (None, ErrorCode::LoginRequired) => http_response::unauthorized(None),
             (None, ErrorCode::TooBusy) if error.retryable => {
                 http_response::unavailable(&error.message)

@@ -14,7 +14,7 @@ macro_rules! embedded {
 
 static FILES: &[(&str, &str)] = embedded! {
     "index.html" "icon.svg" "frame.css" "parts.css" "lib/lit-html.js"
-    "address.js" "api.js" "main.js" "news.js" "oidc.js" "session.js"
+    "address.js" "api.js" "main.js" "news.js" "oidc.js" "second-factor.js" "session.js"
     "pages/catalogue.js" "pages/config.js" "pages/databases.js" "pages/device.js"
     "pages/devices.js" "pages/feeds.js" "pages/firmware.js" "pages/job.js" "pages/jobs.js"
     "pages/overview.js" "pages/access.js" "pages/schedules.js" "pages/start.js"

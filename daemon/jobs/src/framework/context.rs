@@ -30,6 +30,8 @@ pub struct Run {
     shared: Arc<Shared>,
     /// Whether the caller has logged in with an API token.
     pub has_api_token: bool,
+    /// Whether the caller has a second factor, and its session's last code is not fresh.
+    pub has_stale_code: bool,
     /// Whether this is a dry run that leaves no record.
     pub is_unrecorded: bool,
     /// Whether this is a child job or a controller's job, which carry out what was decided before.
@@ -61,6 +63,7 @@ impl Run {
         let requested = Mutex::default();
         Run {
             has_api_token: false,
+            has_stale_code: false,
             is_unrecorded: false,
             is_follow_up: false,
             exemption: None,

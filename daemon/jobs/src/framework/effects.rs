@@ -56,6 +56,9 @@ pub(super) fn of_write(state: &State, write: &PlannedStateWrite) -> Option<Strin
             state.user_entry_revision(user)?;
             format!("replaces the password of {user}, and ends their sessions")
         }
+        PlannedStateWrite::Factor { user, sealed: None } => {
+            format!("removes the second factor of {user} for good, and ends their sessions")
+        }
         PlannedStateWrite::LockRelease { job } => format!("releases the locks of job {job}"),
         PlannedStateWrite::MarkPlan { plan, mark: PlanMark::Rejection(_) } => {
             format!("ends the plan {plan}")

@@ -96,8 +96,11 @@ pub(crate) fn review_changes(job: &Job, run: &Run) -> Result<(), JobError> {
     // The revert of an unconfirmed change must not fail, and would come by itself anyway.
     let is_revert =
         || run.has_write(|it| matches!(it, PlannedStateWrite::ResolveUnconfirmed { .. }));
-    if run.has_api_token && !is_revert() {
+    if (run.has_api_token || run.has_stale_code) && !is_revert() {
         token_rule::check_writes(run)?;
+    }
+    if has_changed("settings") && !is_revert() {
+        crate::shared::second_factor::review_settings(run)?;
     }
     if has_changed("groups") && !is_revert() {
         sign_on::check_mapped_groups_stay(run)?;

@@ -32,6 +32,7 @@ pub(crate) mod plugin_permits;
 pub(crate) mod replaced_maps;
 pub(crate) mod reverts;
 pub mod saved_plan_records;
+pub mod second_factor;
 pub(crate) mod secret_answers;
 pub(crate) mod secret_marks;
 pub mod sign_on;

@@ -1,6 +1,8 @@
 //! An API token must not make a login that outlasts it. [`check_writes`] holds every job to that,
-//! also the runs of a schedule that a token has written.
+//! also the runs of a schedule that a token has written. The same holds for a session that has
+//! not given a code of its second factor lately.
 
+use super::second_factor;
 use super::sign_on::{self, Source};
 use crate::schedules::schedule_config::ScheduleConfig;
 use crate::{JobError, Run};
@@ -17,7 +19,7 @@ use tiebeam_proto::record::Mode;
 pub fn job_creates_credentials(job: &str, params: &Params) -> bool {
     match job {
         "token_create" | "user_passwd" | "user_ldap_set" | "user_oidc_set" => true,
-        "cert_rotate" | "cluster_key_rotate" => true,
+        "cert_rotate" | "cluster_key_rotate" | "user_totp_remove" => true,
         "user_create" | "user_modify" => params.contains_key("password"),
         "schedule_add" => {
             let scheduled = params.get("job").and_then(Value::as_str).unwrap_or_default();
@@ -29,7 +31,7 @@ pub fn job_creates_credentials(job: &str, params: &Params) -> bool {
 }
 
 /// The first schedule for credentials that is new, or has changed by more than a pause.
-fn changed_schedule(before: &ConfigTree, after: &ConfigTree) -> Option<String> {
+fn changed_schedule(run: &Run, before: &ConfigTree, after: &ConfigTree) -> Option<String> {
     let at = path(&[schedules::SECTION]);
     let section = after.get(&at).filter(|new| before.revision_at(&at) != Some(new.revision()))?;
     section.children().find_map(|(name, entry)| {
@@ -38,7 +40,15 @@ fn changed_schedule(before: &ConfigTree, after: &ConfigTree) -> Option<String> {
         if new["paused"] == true {
             old["paused"] = true.into();
         }
-        let is_barred = old != new && entry.parse::<ScheduleConfig>()?.creates_credentials();
+        let schedule = entry.parse::<ScheduleConfig>().filter(|_| old != new)?;
+        let needs_code = || {
+            second_factor::schedule_needs_fresh_code(
+                before,
+                &schedule.job,
+                &schedule.params_without_secrets(),
+            )
+        };
+        let is_barred = schedule.creates_credentials() || run.has_stale_code && needs_code();
         is_barred.then(|| name.to_string())
     })
 }
@@ -57,33 +67,44 @@ fn remedy(run: &Run) -> String {
             "a token has changed the schedule {name} last, so log in with a password, and pause \
              and resume {name}"
         ),
+        None if run.has_stale_code => "log in again, or call user_verify".to_owned(),
         None => "log in with a password".to_owned(),
     }
 }
 
 pub(crate) fn check_writes(run: &Run) -> Result<(), JobError> {
-    use PlannedStateWrite::{ApiToken, Credential};
+    use PlannedStateWrite::{ApiToken, Credential, Factor, JoinToken};
     let [before, after] = [run.state().config.clone(), run.config()];
     let has_changed = |names: &[&str]| {
         let [old, new] = [&before, &after].map(|it| Some(it.get_by_segments(names)?.revision()));
         new.is_some() && old != new
     };
-    let why = "an API token cannot create tokens, set passwords or set up sign-on";
-    if run.has_write(|write| matches!(write, ApiToken { .. } | Credential { hash: Some(_), .. }))
+    let sets_authority = || {
+        has_changed(&["ssl"])
+            && login_authority(&after).is_some_and(|it| Some(it) != login_authority(&before))
+    };
+    let why = match run.has_stale_code {
+        true => "this change needs a fresh code of your second factor",
+        false => "an API token cannot create tokens, set passwords or set up sign-on",
+    };
+    if run.has_write(|it| {
+        matches!(it, ApiToken { .. } | Credential { hash: Some(_), .. } | Factor { .. })
+    }) || run.has_stale_code
+        && (sets_authority()
+            || run.has_write(|it| matches!(it, Credential { .. } | JoinToken { .. })))
+        || second_factor::changes_guarded_login(run, &before, &after)
         || Source::ALL.iter().any(|source| has_changed(&[sign_on::SECTION, source.name()]))
     {
         return Err(JobError::Declined(format!("{why}; {}", remedy(run))));
     }
-    if let Some(name) = changed_schedule(&before, &after) {
+    if let Some(name) = changed_schedule(run, &before, &after) {
         return Err(JobError::Declined(format!(
             "schedules/{name}: {why}, also not by a schedule; {}",
             remedy(run)
         )));
     }
     // Programs renew certificates by a token, so this is not declined.
-    if has_changed(&["ssl"])
-        && login_authority(&after).is_some_and(|it| Some(it) != login_authority(&before))
-    {
+    if sets_authority() {
         run.warn("an API token has set the CA whose client certificates log in as any local user");
     }
     Ok(())

@@ -12,6 +12,7 @@ pub mod group_info;
 pub mod group_list;
 mod release;
 pub mod right_check;
+pub mod second_factor_jobs;
 pub mod sign_on;
 pub mod user_create;
 pub mod user_delete;
@@ -154,6 +155,10 @@ pub(crate) fn user_entry_for_output(state: &State, name: &str, mut entry: Value)
         object.insert("name".to_owned(), json!(name));
         let has_password = credential.is_some_and(|credential| credential.hash.is_some());
         object.insert("has_password".to_owned(), json!(has_password));
+        if let Some(factor) = state.second_factor(name) {
+            object.insert("has_totp".to_owned(), json!(true));
+            object.extend(factor.is_guessed().then(|| ("totp_guessed".to_owned(), json!(true))));
+        }
     }
     entry
 }
@@ -162,7 +167,7 @@ pub(crate) fn user_entry_for_output(state: &State, name: &str, mut entry: Value)
 const ROOT_GUARD_ERROR: &str = "only root itself may change the user root";
 /// The jobs that call [`forbid_others_changing_root`]. `right_check` uses this list to predict
 /// their refusal.
-const GUARDED_JOBS: [&str; 2] = ["user_modify", "user_passwd"];
+const GUARDED_JOBS: [&str; 3] = ["user_modify", "user_passwd", "user_totp_remove"];
 
 /// Declines the job if another user tries to change root. Otherwise any administrator (group
 /// `exaadm`) could become root.
@@ -255,11 +260,16 @@ pub(crate) async fn hash_password_param(run: &Run) -> Result<String, JobError> {
     Ok(password)
 }
 
-/// Replaces the user's password hash and increments the credential counter.
-pub(crate) fn set_password_hash(run: &Run, user: &str, hash: String) -> Result<(), JobError> {
+/// Increments the credential counter, which gives the user's entry a new revision.
+fn end_sessions(run: &Run, user: &str) -> Result<(), JobError> {
     let at = user_path(user).child("credential");
     let count = run.get_config(&at).and_then(|count| count.as_i64()).unwrap_or(0);
-    run.set_config(&at, json!(count.saturating_add(1)))?;
+    run.set_config(&at, json!(count.saturating_add(1)))
+}
+
+/// Replaces the user's password hash, and ends their sessions.
+pub(crate) fn set_password_hash(run: &Run, user: &str, hash: String) -> Result<(), JobError> {
+    end_sessions(run, user)?;
     run.add_state_write(PlannedStateWrite::Credential {
         user: user.to_owned(),
         hash: Some(hash),

@@ -36,6 +36,7 @@ use tokio::sync::watch;
 pub struct JobExecutionIdentity {
     /// Only a job that may write needs to know this.
     pub has_api_token: bool,
+    pub has_stale_code: bool,
     pub is_unrecorded: bool,
     /// See [`tiebeam_jobs::Run::is_follow_up`].
     pub is_follow_up: bool,
@@ -63,6 +64,9 @@ impl JobExecutionIdentity {
             request.headers.get(tiebeam_proto::request_headers::WARNING).cloned();
         JobExecutionIdentity {
             has_api_token,
+            has_stale_code: request
+                .headers
+                .contains_key(tiebeam_proto::request_headers::STALE_CODE),
             is_unrecorded: false,
             is_follow_up: request.is_internal() && !is_run_of_schedule,
             admission_warning,

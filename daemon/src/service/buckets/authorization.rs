@@ -86,6 +86,9 @@ pub(super) async fn authorize(
             let login = log_in(engine.clone(), credentials, request.call.source).await;
             let caller = login.map_err(|error| match error {
                 LoginError::Wrong | LoginError::Refused(_) => login_error(),
+                LoginError::CodeRequired => {
+                    BucketEndpointErrorResponse::new(StatusCode::UNAUTHORIZED, error.to_string())
+                }
                 LoginError::NoMaster => busy_error(),
                 LoginError::Unavailable(_) => BucketEndpointErrorResponse::new(
                     StatusCode::SERVICE_UNAVAILABLE,

@@ -2,7 +2,7 @@
 //! caller's identity.
 
 use super::arguments::RpcArguments;
-use super::{RpcLoginRequirement, RpcMethodDeclaration, tree};
+use super::{RpcLoginRequirement, RpcMethodDeclaration, second_factor, tree};
 use crate::auth::bearer_token::BearerTokenClaims;
 use crate::background::membership::cluster_key_rotation;
 use crate::engine::Engine;
@@ -31,9 +31,15 @@ pub(super) const USER_LOGIN: RpcMethodDeclaration = RpcMethodDeclaration {
     name: "user_login",
     class: RpcMethodPlacement::Master,
     right: RpcLoginRequirement::Everybody,
-    arguments: &["name", "password", "ttl_s"],
-    signatures: &[&["struct", "string", "string"], &["struct", "string", "string", "int"]],
-    help: "user_login(name, password[, ttl_s]): {token, expires}; send it as Authorization: Bearer",
+    arguments: &["name", "password", "ttl_s", "code", "secret"],
+    signatures: &[
+        &["struct", "string", "string"],
+        &["struct", "string", "string", "int"],
+        &["struct", "string", "string", "int", "string"],
+        &["struct", "string", "string", "int", "string", "string"],
+    ],
+    help: "user_login(name, password[, ttl_s, code, secret]): {token, expires}; send it as \
+        Authorization: Bearer",
     run: |engine, call, arguments| tree(user_login(engine, call, arguments)),
 };
 
@@ -91,14 +97,28 @@ async fn user_login(
     let user = a.required_string(0)?.to_owned();
     let password = Zeroizing::new(a.required_string(1)?.to_owned());
     let source = format_request_source(call.source);
+    let text = |at| (!a.value_at(at).is_null()).then(|| a.required_string(at)).transpose();
+    let (code, secret) = (text(3)?, text(4)?);
     let credentials = RequestCredentials::Basic { user, password };
-    let login = crate::service::login::authenticate(&engine, credentials, &source).await;
-    let login = login.map_err(|error| error.to_rpc_error())?;
+    let login = crate::service::login::first_factor(&engine, credentials, &source).await;
+    let mut login = login.map_err(|error| error.to_rpc_error())?;
+    let code = second_factor::required_code(&engine, &login, [code, secret])?;
     cluster_key_rotation::wait_for_key_rotation_end(&engine).await;
-    let issued = engine.auth.issue_token(&login, Some(ttl_s.unwrap_or(default_ttl_s(&engine))));
-    let (token, claims) = issued.map_err(|error| {
-        RpcError::new(ErrorCode::InvalidArguments, error.to_string()).field("ttl_s")
-    })?;
+    let issue = |login: &_| {
+        let issued = engine.auth.issue_token(login, Some(ttl_s.unwrap_or(default_ttl_s(&engine))));
+        issued.map_err(|error| {
+            RpcError::new(ErrorCode::InvalidArguments, error.to_string()).field("ttl_s")
+        })
+    };
+    // A wrong `ttl_s` must not follow an enrolment.
+    let (mut token, mut claims) = issue(&login)?;
+    if let Some((code, secret)) = code.zip(secret) {
+        second_factor::enrol(&engine, call, &mut login, [code, secret]).await?;
+        (token, claims) = issue(&login)?;
+    }
+    if let Some(code) = code {
+        second_factor::finish_login(&engine, (&claims.user, &claims.id), code, &source).await?;
+    }
     Ok(json!({"token": token.expose(), "expires": expiry_to_wall_time(&engine, claims.expires_us)}))
 }
 
@@ -182,15 +202,23 @@ async fn set_first_password(
     let caller = crate::engine::login_validity::caller_for_one_time_secret(&state, &name)
         .ok_or_else(invalid_login_error)?;
     let call = RpcCallContext { caller: Some(caller), ..call };
+    user_init_response(&*run_hidden_job(&engine, &call, &tiebeam_jobs::USER_INIT, params).await?)
+}
+
+/// Runs a job that is not in the catalogue to its end.
+pub(super) async fn run_hidden_job(
+    engine: &Arc<Engine>,
+    call: &RpcCallContext,
+    job: &'static tiebeam_jobs::Job,
+    params: Value,
+) -> Result<Arc<JobRecord>, RpcError> {
     let params = params.as_object().cloned().unwrap_or_default();
     let kwargs = CallOptions { params, ..CallOptions::default() };
-    let started =
-        submit::start_job(&engine, Origin::Hidden(&call), &tiebeam_jobs::USER_INIT, kwargs).await?;
-    let record = match started.record {
-        Some(record) => record,
-        None => wait_for_user_init_record(&engine, &call, &started.id).await?,
-    };
-    user_init_response(&record)
+    let started = submit::start_job(engine, Origin::Hidden(call), job, kwargs).await?;
+    match started.record {
+        Some(record) => Ok(record),
+        None => wait_for_record(engine, call, &started.id).await,
+    }
 }
 
 /// Builds the response to `user_init` from the record of the job that set the password. The
@@ -210,9 +238,8 @@ fn user_init_response(record: &JobRecord) -> Result<Value, RpcError> {
     }
 }
 
-/// Waits for a `user_init` job that is queued behind the lock on its user account, and returns the
-/// job's record.
-async fn wait_for_user_init_record(
+/// Waits for a job that is queued behind the lock on its user account, and returns its record.
+async fn wait_for_record(
     engine: &Engine,
     call: &RpcCallContext,
     id: &str,

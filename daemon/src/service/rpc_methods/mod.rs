@@ -15,6 +15,7 @@ pub mod key_reads;
 mod login;
 mod oidc;
 pub mod openrpc_document;
+mod second_factor;
 mod secret_reveal;
 mod server_report;
 mod support_bundle_pages;
@@ -92,11 +93,13 @@ pub static METHODS: &[RpcMethodDeclaration] = &[
     oidc::OIDC_BEGIN,
     oidc::OIDC_FINISH,
     event_subscriptions::SUBSCRIBE,
+    second_factor::TOTP_BEGIN,
     event_subscriptions::UNSUBSCRIBE,
     login::USER_INIT,
     login::USER_LOGIN,
     login::USER_LOGOUT,
     login::USER_STATE,
+    second_factor::USER_VERIFY,
     values::VALUES,
 ];
 

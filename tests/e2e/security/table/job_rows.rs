@@ -2,7 +2,7 @@
 
 use super::JobAccess;
 
-pub(super) const JOBS: [(&str, JobAccess); 188] = [
+pub(super) const JOBS: [(&str, JobAccess); 189] = [
     ("approval_grant", JobAccess::Everybody),
     ("approval_list", JobAccess::Everybody),
     ("approval_reject", JobAccess::Everybody),
@@ -188,6 +188,7 @@ pub(super) const JOBS: [(&str, JobAccess); 188] = [
     ("user_oidc_remove", JobAccess::Administrators),
     ("user_oidc_set", JobAccess::Administrators),
     ("user_passwd", JobAccess::OrSelf("username")),
+    ("user_totp_remove", JobAccess::Administrators),
     ("vcenter_remove", JobAccess::Administrators),
     ("vcenter_set", JobAccess::Administrators),
     ("vcenter_sync", JobAccess::Administrators),
