@@ -6,7 +6,7 @@ use tiebeam_proto::yaml;
 
 const ENV: [&str; 3] = [
     "# shop\nexport PORT=80 # http\nNAME = 'it\\'s'\nTEXT=\"é\\n\\\"\nmore\"\n",
-    "\u{feff}'A B'=a#b\r\nEMPTY=\r\nBARE\r\nURL=${EMPTY}/x",
+    "\u{feff}'A B'=a#b\r\nEMPTY=\r\nexport BARE\r\nURL=${EMPTY}/x",
     "A=\u{a0}日本\u{2003}# wide blanks\rA=2",
 ];
 const PROPERTIES: [&[u8]; 3] = [

@@ -133,7 +133,7 @@ def test_jobs_have_no_private_names(authority: Authority) -> None:
 
 def test_errors_survive_pickling() -> None:
     codes = [code for code in _BY_CODE if code]
-    assert len(codes) == 15
+    assert len(codes) == 16
     for error in (
         RpcError("no", code=-1, name="x", field="f", hint="h", retryable=True, request_id="r"),
         tiebeam.AnswerLost("lost", [tiebeam.MemberFailure("https://n11:20003", "cut")], "key"),

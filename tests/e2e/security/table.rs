@@ -108,7 +108,7 @@ const METHODS: [MethodRow; 34] = [
     ("user_login", MethodAccess::Everybody, |_| json!([])),
     ("user_logout", MethodAccess::LoggedIn, |_| json!(["no token"])),
     ("user_state", MethodAccess::LoggedIn, |_| json!([])),
-    ("user_verify", MethodAccess::LoggedIn, |_| json!(["000000"])),
+    ("user_verify", MethodAccess::LoggedIn, |_| json!([])),
     ("values", MethodAccess::Administrators, |_| json!([{"paths": ["app"]}])),
 ];
 
@@ -355,10 +355,13 @@ fn assert_job_access(crowd: &PrincipalFixture) {
     api_tokens::assert_refusals(crowd);
     // No caller may start the daemon's internal jobs.
     for method in ["job_start", "job_exec"] {
-        for job in ["firmware_image_add", "user_init", "user_sync", "user_totp_enrol"] {
+        for job in ["user_init", "user_sync", "user_totp_enrol"] {
             let error = crowd.node.call(&crowd.node.admin(), method, json!([job]));
             assert_eq!(error.expect_err("no job")["code"], -32001);
         }
+        // The names of this family are reserved, which has an error of its own.
+        let error = crowd.node.call(&crowd.node.admin(), method, json!(["firmware_image_add"]));
+        assert_eq!(error.expect_err("no job")["data"]["field"], "name");
     }
 }
 
