@@ -17,6 +17,8 @@ use tiebeam_devices::site_program::{SiteDefinedDeviceProgram, SiteProgramRunLoca
 use tokio::signal::unix::{SignalKind, signal};
 
 const LOG_BYTES_MAX: usize = 1 << 20;
+/// So little output leaves room for the cause in a job's error.
+const SHORT_OUTPUT_BYTES: usize = 64;
 
 /// Executes the request from standard input once.
 pub async fn main() -> ExitCode {
@@ -140,6 +142,14 @@ async fn run_site_program(
         None if ended.timed_out => site_program::timeout_failure(program).why,
         None => "a signal ended the program".to_owned(),
     };
+    // The job's error quotes the last lines, and the other stream may have pushed the cause out.
+    if !is_log
+        && ended.output.len() > SHORT_OUTPUT_BYTES
+        && !ended.errors.trim().is_empty()
+        && ended.status.is_some()
+    {
+        print_progress(check::sanitize_line(ended.last_error_line()));
+    }
     // ssh exits with 255 when it loses its connection.
     let is_unsure = !is_log
         && program.on == SiteProgramRunLocation::Device
