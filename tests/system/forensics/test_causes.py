@@ -376,9 +376,14 @@ def gap(cluster, alice):
     return SimpleNamespace(runs=runs()[::-1], stopped=stopped, change=change)
 
 
+def due_time(found):
+    return datetime.fromisoformat(found["tiebeam-trigger"].removeprefix("due "))
+
+
 def test_each_run_records_its_due_time_and_those_that_were_missed(cluster, gap):
-    found = [headers(cluster, job) for job in gap.runs]
-    due = [datetime.fromisoformat(one["tiebeam-trigger"].removeprefix("due ")) for one in found]
+    # The history is in the order of the ends. A run that meets its predecessor is declined first.
+    found = sorted((headers(cluster, job) for job in gap.runs), key=due_time)
+    due = [due_time(one) for one in found]
     after = next(at for at, time in enumerate(due) if time > gap.stopped)
     missed = int(found[after]["tiebeam-missed"].split()[0])
     assert missed == (due[after] - due[after - 1]).total_seconds() - 1 >= 2
