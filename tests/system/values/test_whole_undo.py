@@ -199,7 +199,7 @@ def test_last_with_yes_is_refused_for_a_colleagues_change(cluster, admin, shell,
     with colleague.client() as client:
         change = client.config_set(colleague.path, 2).revision
     said = shell("config undo last --yes", status=1)
-    assert colleague.name in said and f"tiebeam config undo {change}" in said
+    assert colleague.name in said and f"give {change} in place of `last`" in said
     assert revision(cluster) == change
     if way == "revision":
         shell(f"config undo {change} --yes")
