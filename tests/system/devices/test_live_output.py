@@ -1,6 +1,7 @@
 """What a device's program prints while it runs, and programs that follow a log."""
 
 import getpass
+import os
 import signal
 import subprocess
 import time
@@ -98,12 +99,40 @@ def test_a_secret_that_arrives_in_two_pieces_is_masked(cluster, device):
     assert "half" not in printed(cluster, job)
 
 
-def test_the_command_line_follows_a_log_until_ctrl_c(cluster, device, log):
-    name = reader(cluster)
-    argv = [program("tiebeam"), "device", "run", device, name, "--with", f"{{file: {log}}}"]
+def follow(cluster, *words):
+    """Starts `device run` in a process group of its own."""
+    argv = [need("timeout"), "--foreground", str(PATIENCE), program("tiebeam"), "device", "run"]
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
-    bounded = [need("timeout"), "--foreground", str(PATIENCE), *argv]
-    with subprocess.Popen(bounded, env=cluster.cli_environment(), **pipes) as follower:
+    return subprocess.Popen(
+        [*argv, *words], env=cluster.cli_environment(), process_group=0, **pipes
+    )
+
+
+def test_a_last_line_without_a_line_break_is_printed(cluster, device):
+    name = reader(cluster, ["printf", "one\\ntwo"])
+    assert cluster.cli("device", "run", device, name).stdout.splitlines() == ["one", "two"]
+
+
+def test_the_command_line_fails_if_it_cannot_print_all_lines(cluster, device, tmp_path):
+    script = f"echo first; while [ ! -e {tmp_path}/go ]; do sleep 0.05; done; seq 50000"
+    with follow(cluster, device, reader(cluster, ["/bin/sh", "-c", script])) as follower:
+        assert follower.stdout.readline() == "first\n"
+        job = next(cluster.client.history(name="device_run"))["job"]
+        os.killpg(follower.pid, signal.SIGSTOP)
+        try:
+            (tmp_path / "go").touch()
+            cluster.result(job).check()
+            [command] = cluster.client.info(job)["commands"]
+            [blob] = (cluster.nodes[0].data / "blobs").rglob(command["output_sha256"])
+            blob.unlink()
+        finally:
+            os.killpg(follower.pid, signal.SIGCONT)
+        lines, errors = follower.communicate()
+    assert follower.returncode == 1 and "50000" not in lines and job in errors, errors
+
+
+def test_the_command_line_follows_a_log_until_ctrl_c(cluster, device, log):
+    with follow(cluster, device, reader(cluster), "--with", f"{{file: {log}}}") as follower:
         assert follower.stdout.readline() == "first\n"
         delays = []
         for number in range(5):

@@ -15,6 +15,7 @@ use serde_json::Value;
 use std::time::Duration;
 use tiebeam_proto::ResultObject;
 use tiebeam_proto::outcome::UNFINISHED;
+use tiebeam_proto::phrases::LINES_COMMAND;
 
 /// The time that the initial `job_exec` call waits for the result. Most jobs finish within it. For
 /// a longer job the call returns the job id, which the Ctrl-C handler and the progress bar need.
@@ -90,14 +91,20 @@ pub(super) fn run_and_wait(
         };
         Ok((client.exec_within(name, params, &options, wait)?, may_have_lines))
     })?;
-    // If the lines cannot be read, the wait below still tells how the job ends.
-    let has_printed = may_have_lines
-        && machine_lines::follow(session, &result.result_jobid, &interrupt).unwrap_or(false);
-    let mut result = wait_if_unfinished(&session.client()?, result, &options, &interrupt);
-    if has_printed {
-        result.result_output = None;
+    let (client, job) = (session.client()?, result.result_jobid.clone());
+    // If the cluster does not answer, the wait below says so.
+    let has_lines =
+        may_have_lines && machine_lines::reads_lines(&client, &job, &interrupt).unwrap_or(false);
+    let followed = has_lines.then(|| machine_lines::follow(session, &job, &interrupt));
+    let result = wait_if_unfinished(&client, result, &options, &interrupt);
+    match followed {
+        Some(Ok(())) => Ok(ResultObject { result_output: None, ..result }),
+        Some(Err(error)) if result.result_code == 0 => Err(CliError::Failed {
+            message: format!("job {job} ended ok, but not all its lines are printed: {error}"),
+            hint: Some(format!("`tiebeam file {job} --command {LINES_COMMAND}` asks again")),
+        }),
+        _ => Ok(result),
     }
-    Ok(result)
 }
 
 /// As [`blocking::Client::run`], but the wait for a deferred job says what it waits for.

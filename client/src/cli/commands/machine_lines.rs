@@ -3,6 +3,7 @@
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::ctrl_c_handler::CtrlCHandler;
 use crate::cli::session::CliSession;
+use crate::{Error, blocking};
 use serde_json::Value;
 use std::time::Duration;
 use tiebeam_proto::phrases::LINES_COMMAND;
@@ -19,27 +20,34 @@ fn is_reader(info: &Value) -> Option<bool> {
     }
 }
 
-/// Follows the job to its end if it reads lines, and returns whether it does.
+/// Waits until it is known whether the job reads lines.
+pub(super) fn reads_lines(
+    client: &blocking::Client,
+    job: &str,
+    interrupt: &CtrlCHandler,
+) -> Result<bool, Error> {
+    interrupt.set_job_id(job);
+    loop {
+        match is_reader(&client.info(job)?) {
+            Some(is_reader) => return Ok(is_reader),
+            None => client.wait(job, Some(POLL_INTERVAL / 4))?,
+        };
+    }
+}
+
+/// Prints a reader's lines until its job has ended. After an error, lines may be missing.
 pub(super) fn follow(
     session: &mut CliSession,
     job: &str,
     interrupt: &CtrlCHandler,
-) -> Result<bool, CliError> {
+) -> Result<(), CliError> {
     let client = session.client()?;
-    interrupt.set_job_id(job);
-    loop {
-        match is_reader(&client.info(job)?) {
-            Some(true) => break,
-            Some(false) => return Ok(false),
-            None => client.wait(job, Some(POLL_INTERVAL / 4))?,
-        };
-    }
     interrupt.cancel_by(client.clone());
     let (mut offset, mut open_line, mut has_ended) = (0, Vec::new(), false);
     loop {
         let bytes = match client.output_piece(job, LINES_COMMAND, offset) {
-            // A command has no output before its node has started it.
-            Err(_) if offset == 0 || !has_ended => Vec::new(),
+            // The command's node has not started it yet, or may answer again.
+            Err(_) if !has_ended => Vec::new(),
             piece => piece?.bytes,
         };
         offset += bytes.len() as u64;
@@ -49,10 +57,10 @@ pub(super) fn follow(
         if session.print(&session.screen.escape_text(&String::from_utf8_lossy(&lines))).is_err() {
             // Nobody reads any more, as after `| head`.
             client.cancel(job)?;
-            return Ok(true);
+            return Ok(());
         }
         match bytes.is_empty() {
-            true if has_ended => return Ok(true),
+            true if has_ended => return Ok(()),
             true => has_ended = client.wait(job, Some(POLL_INTERVAL))?,
             false => {}
         }
