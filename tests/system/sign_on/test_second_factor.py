@@ -254,7 +254,8 @@ def test_the_settings_name_who_is_hit_and_take_no_typo(make_cluster):
     change = {"changes": {"login": {"totp_groups": ["exaadm"]}}}
     with session_of(cluster, token) as pipeline:
         pipeline.exec("general_settings", {"changes": {"login": {"token_ttl_s": 600}}})
-        assert pipeline.exec("general_settings", change, check=False).name == "DECLINED"
+        refused = pipeline.exec("general_settings", change, check=False)
+        assert refused.name == "DECLINED" and "settings/login" in refused.description
         [warning] = cluster.client.exec("general_settings", change, dry_run=True).warnings
         assert "admin" in warning and "prometheus" not in warning
         cluster.output("general_settings", change)

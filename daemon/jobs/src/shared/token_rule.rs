@@ -87,15 +87,22 @@ pub(crate) fn check_writes(run: &Run) -> Result<(), JobError> {
         true => "this change needs a fresh code of your second factor",
         false => "an API token cannot create tokens, set passwords or set up sign-on",
     };
-    if run.has_write(|it| {
+    let makes_login = run.has_write(|it| {
         matches!(it, ApiToken { .. } | Credential { hash: Some(_), .. } | Factor { .. })
-    }) || run.has_stale_code
-        && (sets_authority()
-            || run.has_write(|it| matches!(it, Credential { .. } | JoinToken { .. })))
-        || second_factor::changes_guarded_login(run, &before, &after)
-        || Source::ALL.iter().any(|source| has_changed(&[sign_on::SECTION, source.name()]))
-    {
+    });
+    let sets_sign_on = Source::ALL.iter().any(|it| has_changed(&[sign_on::SECTION, it.name()]));
+    let grants_other_access = || {
+        sets_authority() || run.has_write(|it| matches!(it, Credential { .. } | JoinToken { .. }))
+    };
+    if makes_login || sets_sign_on || run.has_stale_code && grants_other_access() {
         return Err(JobError::Declined(format!("{why}; {}", remedy(run))));
+    }
+    if second_factor::changes_guarded_login(run, &before, &after) {
+        let why = match run.has_stale_code {
+            true => why,
+            false => "an API token cannot change settings that ask for a second factor",
+        };
+        return Err(JobError::Declined(format!("settings/login: {why}; {}", remedy(run))));
     }
     if let Some(name) = changed_schedule(run, &before, &after) {
         return Err(JobError::Declined(format!(
