@@ -14,13 +14,13 @@ from lab.cluster import PATIENCE, need, program, wait_for
 from lab.devices import new_name, register
 from lab.sshd import open_sshd
 
+PROGRAMS = {"exec.enabled": True, "exec.allow": "/bin/sh", "exec.users": getpass.getuser()}
 TAIL = ["tail", "-n", "50", "-f", "{param:file}"]
 
 
 @pytest.fixture(scope="module")
 def cluster(make_module_cluster):
-    programs = {"exec.enabled": True, "exec.allow": "/bin/sh", "exec.users": getpass.getuser()}
-    return make_module_cluster(settings=programs)
+    return make_module_cluster(settings=PROGRAMS)
 
 
 @pytest.fixture(scope="module")
@@ -129,6 +129,14 @@ def test_the_command_line_fails_if_it_cannot_print_all_lines(cluster, device, tm
             os.killpg(follower.pid, signal.SIGCONT)
         lines, errors = follower.communicate()
     assert follower.returncode == 1 and "50000" not in lines and job in errors, errors
+
+
+def test_the_command_line_fails_if_the_node_keeps_only_the_first_lines(make_cluster, sshd):
+    cluster = make_cluster(settings=PROGRAMS | {"exec.output_bytes_max": "64KiB"})
+    name = reader(cluster, ["seq", "50000"])
+    ended = cluster.cli("device", "run", register(cluster, sshd), name, check=False)
+    assert ended.returncode == 1 and "exec.output_bytes_max" in ended.stderr
+    assert ended.stdout.startswith("1\n2\n")
 
 
 def test_the_command_line_follows_a_log_until_ctrl_c(cluster, device, log):

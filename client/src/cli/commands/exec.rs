@@ -101,7 +101,9 @@ pub(super) fn run_and_wait(
         Some(Ok(())) => Ok(ResultObject { result_output: None, ..result }),
         Some(Err(error)) if result.result_code == 0 => Err(CliError::Failed {
             message: format!("job {job} ended ok, but not all its lines are printed: {error}"),
-            hint: Some(format!("`tiebeam file {job} --command {LINES_COMMAND}` asks again")),
+            hint: Some(format!(
+                "`tiebeam file {job} --command {LINES_COMMAND}` prints what is kept"
+            )),
         }),
         _ => Ok(result),
     }

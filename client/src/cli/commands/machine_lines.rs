@@ -1,5 +1,6 @@
 //! Prints the lines of a `device run` whose program has `reads: lines`, as they arrive.
 
+use super::print_job_file::only_kept;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::ctrl_c_handler::CtrlCHandler;
 use crate::cli::session::CliSession;
@@ -45,10 +46,10 @@ pub(super) fn follow(
     interrupt.cancel_by(client.clone());
     let (mut offset, mut open_line, mut has_ended) = (0, Vec::new(), false);
     loop {
-        let bytes = match client.output_piece(job, LINES_COMMAND, offset) {
+        let (bytes, printed) = match client.output_piece(job, LINES_COMMAND, offset) {
             // The command's node has not started it yet, or may answer again.
-            Err(_) if !has_ended => Vec::new(),
-            piece => piece?.bytes,
+            Err(_) if !has_ended => (Vec::new(), offset),
+            piece => piece.map(|piece| (piece.bytes, piece.printed))?,
         };
         offset += bytes.len() as u64;
         open_line.extend(&bytes);
@@ -60,6 +61,9 @@ pub(super) fn follow(
             return Ok(());
         }
         match bytes.is_empty() {
+            true if has_ended && offset < printed => {
+                return Err(CliError::Failed { message: only_kept(offset, printed), hint: None });
+            }
             true if has_ended => return Ok(()),
             true => has_ended = client.wait(job, Some(POLL_INTERVAL))?,
             false => {}

@@ -66,10 +66,15 @@ fn print_command_output(
     if bytes == printed {
         return Ok(CliExitStatus::Ok);
     }
-    session.print_note_to_stderr(&format!(
-        "the first {bytes} of {printed} bytes were kept (output_bytes_max, exec.output_bytes_max)"
-    ));
+    session.print_note_to_stderr(&only_kept(bytes, printed));
     Ok(CliExitStatus::JobFailed)
+}
+
+/// Says that a command has printed more than its node keeps.
+pub(super) fn only_kept(bytes: u64, printed: u64) -> String {
+    format!(
+        "the first {bytes} of {printed} bytes were kept (output_bytes_max, exec.output_bytes_max)"
+    )
 }
 
 /// Renders a job file, with control characters escaped on a terminal.
