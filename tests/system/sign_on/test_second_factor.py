@@ -175,13 +175,19 @@ def test_a_stale_session_reaches_nothing_that_is_guarded(cluster, clock, name):
         with pytest.raises(tiebeam.CodeRequired):
             dana.exec("group_list", volatile=True)
         entry = {key: schedule[key] for key in ("cron", "job", "params")}
+        administrator = {"userid": 3999, "group": "exaadm"}
         for job, params in [
             ("config_undo", {"revision": guarded}),
             ("cluster_apply", {"definition": {"settings": {"login": {"totp_jobs": []}}}}),
             ("cluster_apply", {"definition": {"schedules": {name: entry}}}),
+            ("cluster_apply", {"definition": {"settings": {"ssl": {"cert_verify": "optional"}}}}),
+            ("cluster_apply", {"definition": {"users": {"mallory": administrator}}}),
         ]:
             assert "fresh code" in dana.exec(job, params, check=False).description
         dana.config_set("app/unguarded", name)
+        dana.exec("cluster_apply", {"definition": {"settings": {"ssl": {"cert_verify": "none"}}}})
+        cluster.user("colleague", "exausers")
+        dana.exec("user_modify", {"username": "colleague", "additional_groups": ["monitor"]})
         dana.exec("device_hold", hold, reason="a look", dry_run=True)
         with session_of(cluster, api_token) as pipeline:
             pipeline.exec("device_hold", hold, reason="alert")
@@ -239,6 +245,25 @@ def test_a_user_of_the_directory_enrols_and_no_token_goes_there(cluster, clock, 
     for typed in (name, name.upper()):
         assert status(cluster, typed, slapd.password) == 401
         assert answer(cluster, typed, slapd.password, None, factor.code()) == "token"
+    cluster.output("user_ldap_remove")
+
+
+def test_a_token_deletes_no_user_whom_ldap_would_bring_back_without_a_factor(
+    cluster, clock, slapd, name
+):
+    cluster.output("user_ldap_set", slapd.settings())
+    enrolled, plain = slapd.person("staff"), slapd.person("staff")
+    enrol(cluster, enrolled, slapd.password, clock)
+    enrol(cluster, name, clock=clock)
+    assert status(cluster, plain, slapd.password) == 200
+    with session_of(cluster, cluster.output("token_create", name="leavers")["token"]) as pipeline:
+        refused = pipeline.exec("user_delete", {"username": enrolled}, check=False)
+        assert refused.name == "DECLINED" and "second factor" in refused.description
+        assert status(cluster, enrolled, slapd.password) == 401
+        pipeline.exec("user_modify", {"username": enrolled, "login_enabled": False})
+        for leaver in (plain, name):
+            pipeline.exec("user_delete", {"username": leaver})
+    cluster.output("user_delete", username=enrolled)
     cluster.output("user_ldap_remove")
 
 

@@ -59,6 +59,17 @@ fn login_authority(config: &ConfigTree) -> Option<Value> {
     authority.filter(|_| string_setting(config, "ssl", "cert_verify") != "none")
 }
 
+/// Whether the job deletes a user who has a second factor, and whom the next login makes anew.
+fn drops_external_factor(run: &Run) -> bool {
+    let state = run.state();
+    run.has_write(|write| {
+        let PlannedStateWrite::CredentialRemove { user } = write else { return false };
+        let entry = state.config.get_by_segments(&["users", user]);
+        state.second_factor(user).is_some()
+            && entry.is_some_and(|it| it.string_field("source").is_some())
+    })
+}
+
 fn remedy(run: &Run) -> String {
     let job = run.environment().own_job().filter(|job| job.record.mode == Mode::Scheduled);
     let reason = job.as_ref().and_then(|job| job.record.reason.as_deref());
@@ -91,8 +102,11 @@ pub(crate) fn check_writes(run: &Run) -> Result<(), JobError> {
         matches!(it, ApiToken { .. } | Credential { hash: Some(_), .. } | Factor { .. })
     });
     let sets_sign_on = Source::ALL.iter().any(|it| has_changed(&[sign_on::SECTION, it.name()]));
+    let is_new_user = |name: &str| before.get_by_segments(&["users", name]).is_none();
     let grants_other_access = || {
-        sets_authority() || run.has_write(|it| matches!(it, Credential { .. } | JoinToken { .. }))
+        has_changed(&["ssl"])
+            || after.children(&["users"]).any(|(name, _)| is_new_user(name))
+            || run.has_write(|it| matches!(it, Credential { .. } | JoinToken { .. }))
     };
     if makes_login || sets_sign_on || run.has_stale_code && grants_other_access() {
         return Err(JobError::Declined(format!("{why}; {}", remedy(run))));
@@ -103,6 +117,13 @@ pub(crate) fn check_writes(run: &Run) -> Result<(), JobError> {
             false => "an API token cannot change settings that ask for a second factor",
         };
         return Err(JobError::Declined(format!("settings/login: {why}; {}", remedy(run))));
+    }
+    if drops_external_factor(run) {
+        return Err(JobError::Declined(format!(
+            "a deleted user of LDAP can log in again, without their second factor; set \
+             login_enabled to false instead, or {}",
+            remedy(run)
+        )));
     }
     if let Some(name) = changed_schedule(run, &before, &after) {
         return Err(JobError::Declined(format!(
