@@ -3,7 +3,7 @@
 //! not given a code of its second factor lately.
 
 use super::second_factor;
-use super::sign_on::{self, Source};
+use super::sign_on::{self, ExternalUser, Source};
 use crate::schedules::schedule_config::ScheduleConfig;
 use crate::{JobError, Run};
 use serde_json::Value;
@@ -64,9 +64,7 @@ fn drops_external_factor(run: &Run) -> bool {
     let state = run.state();
     run.has_write(|write| {
         let PlannedStateWrite::CredentialRemove { user } = write else { return false };
-        let entry = state.config.get_by_segments(&["users", user]);
-        state.second_factor(user).is_some()
-            && entry.is_some_and(|it| it.string_field("source").is_some())
+        state.second_factor(user).is_some() && ExternalUser::named(&state, user).is_some()
     })
 }
 
