@@ -172,6 +172,8 @@ impl RunningFront {
     pub async fn send(&self, request: &str) -> RawHttpResponse {
         let mut stream = self.tls_stream("http/1.1", None).await;
         stream.write_all(request.as_bytes()).await.unwrap();
+        // TLS keeps the end of a large request in its buffer if the socket is full.
+        stream.flush().await.unwrap();
         read_response(&mut stream).await
     }
 

@@ -174,6 +174,7 @@ async fn an_oversized_body_after_100_continue_is_drained_before_413() {
     let long = " ".repeat(CALL_BYTES_MAX + (1 << 20));
     let body = format!("{:x}\r\n{long}\r\n0\r\n\r\n", long.len());
     stream.write_all(body.as_bytes()).await.unwrap();
+    stream.flush().await.unwrap();
     assert_eq!(read_response(&mut stream).await.status, 413);
     // The server read the entire body, so the connection stays usable.
     stream.write_all(request(ECHO).as_bytes()).await.unwrap();
