@@ -156,14 +156,13 @@ async fn serve_tls(
 ) {
     let has_permit = matches!(slot, ConnectionSlot::Client(_));
     let port = (tls, scope);
-    let issuer_change = tls.issuer_change();
     let outcome = tokio::select! {
         () = shared.drain.stop_token().cancelled() => return,
         arrival = accept_tls_connection(stream, address, port, &shared, has_permit) => arrival,
     };
     match (outcome, slot) {
         (Ok(HandshakeOutcome::Client(secured)), ConnectionSlot::Client(permit)) => {
-            let TlsConnection { stream, version, role, peer } = *secured;
+            let TlsConnection { stream, version, role, peer, issuer_change } = *secured;
             let connection = AcceptedHttpConnection { shared, peer, role, permit, issuer_change };
             serve_connection(stream, version, Arc::new(connection)).await;
         }

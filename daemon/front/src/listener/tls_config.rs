@@ -1,18 +1,17 @@
 //! The API server's TLS configuration: server certificate, client certificates and ALPN. It can be
 //! replaced at run time.
 //!
-//! [`TlsConfig`] holds one complete rustls configuration behind an atomic pointer.
-//! Each handshake uses the current one. A replacement invalidates the session tickets of the old
-//! configuration. This module reads neither files nor State. The daemon passes in certificates,
-//! keys and the mode.
+//! [`TlsConfig`] holds one complete rustls configuration, and each handshake uses the current one.
+//! A replacement invalidates the session tickets of the old configuration. This module reads
+//! neither files nor State. The daemon passes in certificates, keys and the mode.
 
 use crate::service_trait::ClientCertificate;
-use arc_swap::{ArcSwap, ArcSwapOption};
+use arc_swap::ArcSwapOption;
+use parking_lot::Mutex;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls::{RootCertStore, ServerConfig};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use tokio_util::sync::CancellationToken;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
@@ -60,12 +59,19 @@ pub enum TlsConfigError {
 /// The current TLS configuration of client connections.
 #[derive(Debug)]
 pub struct TlsConfig {
-    config: ArcSwap<ServerConfig>,
+    served: Mutex<Served>,
     joining: ArcSwapOption<ServerConfig>,
-    /// Whether `config` asks every client for a certificate.
-    required: AtomicBool,
-    /// The issuer of the served certificate, and a token that is cancelled when it changes.
-    issuer: parking_lot::Mutex<(Vec<u8>, CancellationToken)>,
+}
+
+/// What one handshake uses. It is read as a whole, so that a handshake during a replacement never
+/// gets parts of two configurations.
+#[derive(Clone, Debug)]
+pub(crate) struct Served {
+    pub(crate) config: Arc<ServerConfig>,
+    pub(crate) mode: ClientCertMode,
+    issuer: Vec<u8>,
+    /// Cancelled once a certificate of another issuer is served.
+    pub(crate) issuer_change: CancellationToken,
 }
 
 fn issuer_of(chain: &[CertificateDer<'_>]) -> Vec<u8> {
@@ -85,14 +91,10 @@ impl TlsConfig {
         client_ca: &[CertificateDer<'static>],
         mode: ClientCertMode,
     ) -> Result<TlsConfig, TlsConfigError> {
-        let issuer = parking_lot::Mutex::new((issuer_of(&chain), CancellationToken::new()));
-        let config = build_server_config(chain, key, client_ca, mode)?;
-        Ok(TlsConfig {
-            issuer,
-            config: ArcSwap::from_pointee(config),
-            joining: ArcSwapOption::empty(),
-            required: AtomicBool::new(mode == ClientCertMode::Required),
-        })
+        let issuer = issuer_of(&chain);
+        let config = Arc::new(build_server_config(chain, key, client_ca, mode)?);
+        let served = Served { config, mode, issuer, issuer_change: CancellationToken::new() };
+        Ok(TlsConfig { served: Mutex::new(served), joining: ArcSwapOption::empty() })
     }
 
     /// Replaces the client configuration for future handshakes.
@@ -109,19 +111,13 @@ impl TlsConfig {
         mode: ClientCertMode,
     ) -> Result<(), TlsConfigError> {
         let issuer = issuer_of(&chain);
-        let config = build_server_config(chain, key, client_ca, mode)?;
-        self.required.store(mode == ClientCertMode::Required, Ordering::Relaxed);
-        self.config.store(Arc::new(config));
-        let mut served = self.issuer.lock();
-        if served.0 != issuer {
-            std::mem::replace(&mut *served, (issuer, CancellationToken::new())).1.cancel();
+        let config = Arc::new(build_server_config(chain, key, client_ca, mode)?);
+        let mut served = self.served.lock();
+        if served.issuer != issuer {
+            std::mem::take(&mut served.issuer_change).cancel();
         }
+        *served = Served { config, mode, issuer, issuer_change: served.issuer_change.clone() };
         Ok(())
-    }
-
-    /// A token that is cancelled once a certificate of another issuer is served.
-    pub(crate) fn issuer_change(&self) -> CancellationToken {
-        self.issuer.lock().1.clone()
     }
 
     /// Sets the chain that is served to joining nodes. It ends in the cluster's CA certificate.
@@ -140,17 +136,15 @@ impl TlsConfig {
         Ok(())
     }
 
-    /// Whether every client must present a certificate.
-    pub fn requires_client_certificate(&self) -> bool {
-        self.required.load(Ordering::Relaxed)
-    }
-
     /// The TLS configuration for the next handshake. `joins` means that the client is a node that
     /// asks to join the cluster. Such a node gets the separate configuration for joining, if one is
     /// set.
-    pub fn current_config(&self, joins: bool) -> Arc<ServerConfig> {
-        let joining = joins.then(|| self.joining.load_full()).flatten();
-        joining.unwrap_or_else(|| self.config.load_full())
+    pub(crate) fn for_handshake(&self, joins: bool) -> Served {
+        let served = self.served.lock().clone();
+        match joins.then(|| self.joining.load_full()).flatten() {
+            Some(config) => Served { config, ..served },
+            None => served,
+        }
     }
 }
 

@@ -5,7 +5,7 @@
 //! handed to the peer acceptor before it takes a permit and before any cryptography. Called by
 //! `listener::tcp`.
 
-use super::tls_config::{self, ALPN_H2, ALPN_JOIN, ALPN_PEER, TlsConfig};
+use super::tls_config::{self, ALPN_H2, ALPN_JOIN, ALPN_PEER, ClientCertMode, Served, TlsConfig};
 use crate::ApiServerSharedState;
 use crate::http_connection::{
     HttpClientTransportIdentity, HttpConnectionEndpointScope, HttpVersion,
@@ -21,6 +21,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
+use tokio_util::sync::CancellationToken;
 
 /// A TLS record of type "handshake": the first byte of every TLS connection.
 const HANDSHAKE_RECORD: u8 = 0x16;
@@ -76,6 +77,8 @@ pub struct TlsConnection {
     pub role: HttpConnectionEndpointScope,
     /// The client at the other end of the connection.
     pub peer: HttpClientTransportIdentity,
+    /// Cancelled once the node serves a certificate of another issuer than this client has seen.
+    pub issuer_change: CancellationToken,
 }
 
 #[derive(Debug)]
@@ -136,11 +139,12 @@ pub async fn accept_tls_connection(
         }
         let joins = scope == HttpConnectionEndpointScope::Rpc && offers_alpn(&hello, ALPN_JOIN);
         let permit = shared.admission.acquire_handshake_permit(address.ip()).await;
-        let secured = hello.into_stream(tls.current_config(joins)).into_fallible().await;
+        let served = tls.for_handshake(joins);
+        let secured = hello.into_stream(Arc::clone(&served.config)).into_fallible().await;
         drop(permit);
         match secured {
             Ok(stream) => {
-                Ok(HandshakeOutcome::Client(Box::new(describe(stream, address, tls, scope))))
+                Ok(HandshakeOutcome::Client(Box::new(describe(stream, address, served, scope))))
             }
             // In TLS 1.3, a client with a bad certificate has sent its request by now.
             Err((error, stream)) => {
@@ -160,7 +164,7 @@ fn offers_alpn(hello: &StartHandshake<TcpStream>, protocol: &[u8]) -> bool {
 fn describe(
     stream: TlsStream<TcpStream>,
     address: SocketAddr,
-    tls: &TlsConfig,
+    served: Served,
     scope: HttpConnectionEndpointScope,
 ) -> TlsConnection {
     let (_tcp, session) = stream.get_ref();
@@ -172,7 +176,7 @@ fn describe(
     // clients must present one, restrict such a connection to joining. Otherwise any client could
     // avoid the certificate check by offering that protocol.
     let role = match session.alpn_protocol() {
-        Some(protocol) if protocol == ALPN_JOIN && tls.requires_client_certificate() => {
+        Some(protocol) if protocol == ALPN_JOIN && served.mode == ClientCertMode::Required => {
             HttpConnectionEndpointScope::Join
         }
         _ => scope,
@@ -188,7 +192,7 @@ fn describe(
         client_certificate: certificate.as_ref().map(|read| read.subject.clone()),
     };
     let peer = HttpClientTransportIdentity::Tcp { address, tls: Some(facts), certificate };
-    TlsConnection { stream, version, role, peer }
+    TlsConnection { stream, version, role, peer, issuer_change: served.issuer_change }
 }
 
 fn tls_version_name(version: Option<ProtocolVersion>) -> String {

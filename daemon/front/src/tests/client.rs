@@ -32,8 +32,9 @@ pub struct FrontTestCa {
 pub type Identity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 impl FrontTestCa {
-    pub fn new() -> FrontTestCa {
+    pub fn new(name: &str) -> FrontTestCa {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
+        params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         let key = KeyPair::generate().unwrap();
         let certificate = params.self_signed(&key).unwrap().der().clone();
@@ -74,7 +75,7 @@ pub async fn start_with_timers(
     mode: ClientCertMode,
     timers: HttpConnectionTimeouts,
 ) -> RunningFront {
-    let authority = FrontTestCa::new();
+    let authority = FrontTestCa::new("first CA");
     let (chain, key) = authority.issue("first", None);
     let ca = [authority.certificate.clone()];
     let tls = Arc::new(TlsConfig::new(chain, key, &ca, mode).unwrap());
@@ -135,6 +136,15 @@ impl RunningFront {
         alpn: &str,
         identity: Option<Identity>,
     ) -> std::io::Result<TlsStream<TcpStream>> {
+        self.handshake(TcpStream::connect(self.address).await.unwrap(), alpn, identity).await
+    }
+
+    pub async fn handshake(
+        &self,
+        tcp: TcpStream,
+        alpn: &str,
+        identity: Option<Identity>,
+    ) -> std::io::Result<TlsStream<TcpStream>> {
         let mut roots = RootCertStore::empty();
         roots.add(self.authority.certificate.clone()).unwrap();
         let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -147,7 +157,6 @@ impl RunningFront {
             None => config.with_no_client_auth(),
         };
         config.alpn_protocols = vec![alpn.as_bytes().to_vec()];
-        let tcp = TcpStream::connect(self.address).await.unwrap();
         let name = ServerName::try_from("127.0.0.1").unwrap();
         TlsConnector::from(Arc::new(config)).connect(name, tcp).await
     }

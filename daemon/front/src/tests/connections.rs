@@ -1,6 +1,6 @@
 //! Tests of connections: plain HTTP, limits, certificate rotation, the unix socket and draining.
 
-use super::client::{admin, read_response, start, start_with_timers};
+use super::client::{FrontTestCa, admin, read_response, start, start_with_timers};
 use crate::http_connection::HttpConnectionTimeouts;
 use crate::listener::tls_config::ClientCertMode;
 use crate::listener::tls_handshake::PeerConnectionHandler;
@@ -208,6 +208,27 @@ async fn a_new_certificate_leaves_open_connections_alone() {
     assert!(bare.read(&mut [0]).await.is_err());
     open.write_all(request(ECHO).as_bytes()).await.unwrap();
     assert_eq!(read_response(&mut open).await.status, 200);
+}
+
+#[tokio::test]
+async fn a_new_issuer_ends_only_the_connections_that_saw_the_old_one() {
+    let mut running = start().await;
+    let accepted = TcpStream::connect(running.address).await.unwrap();
+    // The listener takes connections in order, so it has accepted the one above after this answer.
+    let mut old = running.tls_stream("http/1.1", None).await;
+    old.write_all(request(ECHO).as_bytes()).await.unwrap();
+    assert!(!read_response(&mut old).await.headers.contains_key("connection"));
+
+    running.authority = FrontTestCa::new("second CA");
+    let (chain, key) = running.authority.issue("second", None);
+    running.tls.replace_config(chain, key, &[], ClientCertMode::None).unwrap();
+    old.write_all(request(ECHO).as_bytes()).await.unwrap();
+    assert_eq!(read_response(&mut old).await.headers["connection"], "close");
+    let mut new = running.handshake(accepted, "http/1.1", None).await.unwrap();
+    for _ in 0..2 {
+        new.write_all(request(ECHO).as_bytes()).await.unwrap();
+        assert_eq!(read_response(&mut new).await.headers.get("connection"), None);
+    }
 }
 
 #[tokio::test]

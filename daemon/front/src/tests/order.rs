@@ -230,7 +230,7 @@ async fn a_client_certificate_logs_in_where_it_is_asked_for() {
     assert_challenges(&ask(node, "").await);
     assert_challenges(&ask(None, "").await);
 
-    let stranger = super::client::FrontTestCa::new().issue("carol", Some(uri));
+    let stranger = super::client::FrontTestCa::new("first CA").issue("carol", Some(uri));
     let mut refused = running.tls_stream("http/1.1", Some(stranger)).await;
     let mut byte = [0];
     let read = tokio::io::AsyncReadExt::read(&mut refused, &mut byte).await;
