@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 use tempfile::TempDir;
+use tiebeam_proto::xml::BASE64_KEY;
 use tokio::runtime::Runtime;
 
 struct Cluster {
@@ -423,4 +424,26 @@ fn help_texts_fit_in_100_columns() {
     }
     let (out, _, status) = decode_output(program().args(["completion", "bash"]).output().unwrap());
     assert!(status == 0 && out.contains("__complete") && out.contains("confd_client"));
+}
+
+#[test]
+fn a_machines_lines_are_printed_although_the_first_question_about_the_job_failed() {
+    for (row, printed) in [
+        (json!({"result": "ok", "by": "journal", "command": "lines"}), "one\n"),
+        (json!({"result": "ok", "by": "repair"}), "repair"),
+    ] {
+        let cluster = cluster("lines", move |request| match request.method() {
+            "job_desc" => Reply::Result(json!([true, ["runs a program",
+                {"devices": {"desc": "d", "type": "str"}}, {}, {}, [], [], [], "act", "d", {}]])),
+            "job_exec" => Reply::Result(result(0, "OK", json!({"n1": row}))),
+            "job_info" => Reply::Status(500),
+            "job_output" => {
+                let piece = if request.params()[2] == 0 { "b25lCg==" } else { "" };
+                Reply::Result(json!({"piece": {BASE64_KEY: piece}, "output_bytes": 4}))
+            }
+            _ => Reply::Result(json!(true)),
+        });
+        let (out, err, status) = cluster.run(&["exec", "device_run", "devices=n1"]);
+        assert!(status == 0 && out.contains(printed), "{status}: {out}{err}");
+    }
 }

@@ -111,6 +111,7 @@ def follow(cluster, *words):
 def test_a_last_line_without_a_line_break_is_printed(cluster, device):
     name = reader(cluster, ["printf", "one\\ntwo"])
     assert cluster.cli("device", "run", device, name).stdout.splitlines() == ["one", "two"]
+    assert cluster.output("device_run", devices=device, program=name)[device]["command"] == "lines"
 
 
 def test_the_command_line_fails_if_it_cannot_print_all_lines(cluster, device, tmp_path):

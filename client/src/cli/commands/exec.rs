@@ -92,12 +92,14 @@ pub(super) fn run_and_wait(
         Ok((client.exec_within(name, params, &options, wait)?, may_have_lines))
     })?;
     let (client, job) = (session.client()?, result.result_jobid.clone());
-    // If the cluster does not answer, the wait below says so.
     let has_lines =
         may_have_lines && machine_lines::reads_lines(&client, &job, &interrupt).unwrap_or(false);
     let followed = has_lines.then(|| machine_lines::follow(session, &job, &interrupt));
     let result = wait_if_unfinished(&client, result, &options, &interrupt);
-    match followed {
+    // The cluster may have been away when it was asked whether the job reads lines.
+    let has_read =
+        may_have_lines && result.result_output.as_ref().is_some_and(machine_lines::has_read_lines);
+    match followed.or_else(|| has_read.then(|| machine_lines::follow(session, &job, &interrupt))) {
         Some(Ok(())) => Ok(ResultObject { result_output: None, ..result }),
         Some(Err(error)) if result.result_code == 0 => Err(CliError::Failed {
             message: format!("job {job} ended ok, but not all its lines are printed: {error}"),

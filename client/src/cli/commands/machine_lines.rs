@@ -21,6 +21,11 @@ fn is_reader(info: &Value) -> Option<bool> {
     }
 }
 
+/// Whether this is the output of a job that has read lines.
+pub(super) fn has_read_lines(output: &Value) -> bool {
+    output.as_object().is_some_and(|rows| rows.values().any(|row| row["command"] == LINES_COMMAND))
+}
+
 /// Waits until it is known whether the job reads lines.
 pub(super) fn reads_lines(
     client: &blocking::Client,

@@ -22,7 +22,7 @@ pub(super) async fn read_lines(machine: &DeviceActionContext<'_>) -> Result<Valu
     machine.ensure_not_stopped()?;
     match answer.sent {
         DeviceRequestDeliveryStatus::Complete => {
-            Ok(json!({machine.name(): {"result": "ok", "by": name}}))
+            Ok(json!({machine.name(): {"result": "ok", "by": name, "command": LINES_COMMAND}}))
         }
         _ => Err(JobError::Failed(format!("{}: {}", machine.name(), answer.message))),
     }
