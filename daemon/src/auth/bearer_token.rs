@@ -13,6 +13,7 @@ use crate::local::keys::{KeyManagementError, hash_one_time_secret};
 use crate::local::secret_wrapper::Secret;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use serde::{Deserialize, Serialize};
+use tiebeam_core::access::api_tokens::SESSION_PREFIX as PREFIX;
 use tiebeam_core::access::credential_expiry::Now;
 use tiebeam_core::{State, feature_level};
 
@@ -22,8 +23,6 @@ pub const TTL_DEFAULT_S: u64 = 8 * 3600;
 pub const TTL_MAX_S: u64 = 24 * 3600;
 /// Maximum token length in bytes. Real tokens have about 250.
 const TOKEN_BYTES_MAX: usize = 1024;
-/// The prefix of every token.
-const PREFIX: &str = "tb1.";
 /// The separator in the token id of a web console session, which has the form `<login token
 /// id>/<session id>`.
 const ID_SEPARATOR: char = '/';

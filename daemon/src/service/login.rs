@@ -3,13 +3,13 @@
 use crate::auth::external_login::{Denial, PasswordAttempt, Verified, unavailable};
 use crate::auth::ldap::{Directory, Refusal};
 use crate::auth::oidc::{self, Provider};
-use crate::auth::{AuthenticatedLogin, LoginDenied, bearer_token};
+use crate::auth::{AuthenticatedLogin, LoginDenied};
 use crate::controllers::user_sync;
 use crate::engine::sign_on::{Fault, ldap_identity};
 use crate::engine::{Engine, login_validity};
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::access::api_tokens::split_token;
+use tiebeam_core::access::api_tokens::{is_token, split_token};
 use tiebeam_core::config::validation::is_user_name;
 use tiebeam_core::feature_level::LIFECYCLE;
 use tiebeam_jobs::shared::sign_on::{Identity, Source, redirect_uris};
@@ -24,11 +24,6 @@ async fn wait_for_replay(engine: &Engine) -> bool {
     let index = engine.metrics.commit_at_start.load(std::sync::atomic::Ordering::Relaxed);
     let wait = || Box::pin(tokio::time::timeout(REPLAY_WAIT, engine.applied.wait_for_index(index)));
     engine.applied.state().applied >= index || wait().await.is_ok()
-}
-
-/// Whether a password has the form of a session's token, or of an API token.
-fn is_token(password: &str) -> bool {
-    split_token(password).is_some() || bearer_token::key_number(password).is_some()
 }
 
 /// Decides on the credentials of a request. They cannot carry a code, because they are repeated.

@@ -93,6 +93,17 @@ def test_a_token_is_the_password_of_its_own_user(cluster, clock, name):
         cluster, "job_exec", "token_create", {"params": {"name": "more"}}, auth=(name, api_token)
     )
     assert made.json()["error"]["data"]["name"] == "forbidden"
+    for password in (token, api_token, token[:-5]):
+        with pytest.raises(tiebeam.InvalidParameter, match="form of a token"):
+            cluster.exec("user_passwd", username=name, password=password)
+
+
+@pytest.mark.parametrize("password", ["tb1.7.abc", "tb1.1.spring.2027", "tba_my_password"])
+def test_a_password_may_begin_like_a_token(cluster, password):
+    name = f"erik{next(_numbers)}"
+    cluster.user(name, "exausers")
+    cluster.output("user_passwd", username=name, password=password)
+    assert status(cluster, name, password) == 200
 
 
 def test_only_a_login_enrols_and_only_once(cluster, clock):

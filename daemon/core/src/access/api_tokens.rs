@@ -19,6 +19,10 @@ use tiebeam_proto::time::Time;
 /// A token is `tba_ID_SECRET`.
 pub const PREFIX: &str = "tba_";
 pub const ID_DIGITS: usize = 12;
+/// A session's token is `tb1.KEY.PAYLOAD.MAC`.
+pub const SESSION_PREFIX: &str = "tb1.";
+/// The payload is a JSON object in Base64.
+const SESSION_PAYLOAD_START: &str = "eyJ";
 const USE_INTERVAL_US: i64 = 3_600_000_000;
 const EXPIRY_WARNING_US: i64 = 14 * 24 * 3_600_000_000;
 /// The warning must last from one run of a daily program to the next.
@@ -62,6 +66,14 @@ pub fn split_token(text: &str) -> Option<(&str, &str)> {
     let (id, secret) = text.strip_prefix(PREFIX)?.split_once('_')?;
     (id.len() == ID_DIGITS && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
         .then_some((id, secret))
+}
+
+/// Whether a password of HTTP Basic is an API token, or a session's token. Its end does not count,
+/// because a token that was copied badly must not go to LDAP either.
+pub fn is_token(text: &str) -> bool {
+    let session = text.strip_prefix(SESSION_PREFIX).and_then(|rest| rest.split_once('.'));
+    split_token(text).is_some()
+        || session.is_some_and(|(_key, rest)| rest.starts_with(SESSION_PAYLOAD_START))
 }
 
 impl ApiToken {

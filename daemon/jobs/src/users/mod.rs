@@ -27,6 +27,7 @@ use crate::framework::params::{Strings, params};
 use crate::{JobError, Run};
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
+use tiebeam_core::access::api_tokens::is_token;
 use tiebeam_core::config::path::path;
 use tiebeam_core::job::declaration::Params;
 use tiebeam_core::job::path_lock::PathLock;
@@ -193,11 +194,15 @@ pub(crate) fn root_change_refusal_reason(
     guarded.then_some(ROOT_GUARD_ERROR)
 }
 
-/// Refuses a password that is empty or too long.
-pub(crate) fn check_password_length(params: &Params) -> Result<(), RpcError> {
+/// Refuses a password that is empty or too long, or that a login would take for a token.
+pub(crate) fn check_password_form(params: &Params) -> Result<(), RpcError> {
     let name = SharedArgs::password.name;
-    let length = SharedArgs::read(params).password.map(str::len);
-    if length.is_some_and(|length| length == 0 || length > PASSWORD_BYTES_MAX) {
+    let Some(password) = SharedArgs::read(params).password else { return Ok(()) };
+    if is_token(password) {
+        let error = invalid_param(name, format!("`{name}` has the form of a token"));
+        return Err(error.hint("choose another password. A token logs in without being set as one"));
+    }
+    if password.is_empty() || password.len() > PASSWORD_BYTES_MAX {
         let text = format!("`{name}` must have 1 to {PASSWORD_BYTES_MAX} bytes");
         return Err(invalid_param(name, text));
     }
@@ -218,12 +223,12 @@ fn is_locked_password_hash(text: &str, encode: bool) -> bool {
     !encode && text.starts_with(['!', '*'])
 }
 
-/// Checks a new password's length, and rejects `*` and hashes that begin with `!`. In
+/// Checks a new password's form, and rejects `*` and hashes that begin with `!`. In
 /// `user_create`, as in /etc/shadow, those values disable password login. An administrator who
 /// passed `*` here to lock a user out would otherwise set the password to that one character.
 pub(crate) fn check_new_password(params: &Params) -> Result<(), RpcError> {
     let args = SharedArgs::read(params);
-    check_password_length(params)?;
+    check_password_form(params)?;
     let encode = args.encode_passwd.unwrap_or(true);
     let password = args.password;
     if password.is_some_and(|text| text == "*" || is_locked_password_hash(text, encode)) {

@@ -63,7 +63,7 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
     if Args::read(params).password == Some("") {
         return Ok(());
     }
-    users::check_password_length(params)
+    users::check_password_form(params)
 }
 
 async fn user_create(run: Run) -> Result<Value, JobError> {
