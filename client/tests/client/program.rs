@@ -7,6 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use tempfile::TempDir;
 use tiebeam_proto::xml::BASE64_KEY;
 use tokio::runtime::Runtime;
@@ -426,22 +427,50 @@ fn help_texts_fit_in_100_columns() {
     assert!(status == 0 && out.contains("__complete") && out.contains("confd_client"));
 }
 
+/// Answers for a `device_run` whose command `lines` has printed one line.
+fn device_run_reply(request: &RecordedRequest) -> Reply {
+    match request.method() {
+        "job_desc" => Reply::Result(json!([true, ["runs a program",
+            {"devices": {"desc": "d", "type": "str"}}, {}, {}, [], [], [], "act", "d", {}]])),
+        "job_output" => {
+            let piece = if request.params()[2] == 0 { "b25lCg==" } else { "" };
+            Reply::Result(json!({"piece": {BASE64_KEY: piece}, "output_bytes": 4}))
+        }
+        _ => Reply::Result(json!(true)),
+    }
+}
+
 #[test]
-fn a_machines_lines_are_printed_although_the_first_question_about_the_job_failed() {
+fn a_machines_lines_are_followed_although_the_first_question_about_the_job_failed() {
+    let (was_asked, was_read) = (AtomicBool::new(false), AtomicBool::new(false));
+    let cluster = cluster("follow", move |request| match request.method() {
+        "job_exec" => Reply::Result(result(5, "RUNNING", Value::Null)),
+        "job_info" if !was_asked.swap(true, SeqCst) => Reply::Status(500),
+        "job_info" => Reply::Result(json!({"commands": [{"name": "lines"}]})),
+        // The job goes on until its line has been read, unless the client only waits for its end.
+        "job_wait" if request.params()[1].as_f64().is_some_and(|seconds| seconds <= 1.0) => {
+            Reply::Result(json!(was_read.load(SeqCst)))
+        }
+        "job_result" => Reply::Result(result(1, "FAILED", Value::Null)),
+        method => {
+            was_read.fetch_or(method == "job_output", SeqCst);
+            device_run_reply(request)
+        }
+    });
+    let (out, err, status) = cluster.run(&["exec", "device_run", "devices=n1"]);
+    assert_eq!((out.as_str(), status), ("one\n", 1), "{err}");
+}
+
+#[test]
+fn a_machines_lines_are_printed_although_every_question_about_the_job_failed() {
     for (row, printed) in [
         (json!({"result": "ok", "by": "journal", "command": "lines"}), "one\n"),
         (json!({"result": "ok", "by": "repair"}), "repair"),
     ] {
         let cluster = cluster("lines", move |request| match request.method() {
-            "job_desc" => Reply::Result(json!([true, ["runs a program",
-                {"devices": {"desc": "d", "type": "str"}}, {}, {}, [], [], [], "act", "d", {}]])),
             "job_exec" => Reply::Result(result(0, "OK", json!({"n1": row}))),
             "job_info" => Reply::Status(500),
-            "job_output" => {
-                let piece = if request.params()[2] == 0 { "b25lCg==" } else { "" };
-                Reply::Result(json!({"piece": {BASE64_KEY: piece}, "output_bytes": 4}))
-            }
-            _ => Reply::Result(json!(true)),
+            _ => device_run_reply(request),
         });
         let (out, err, status) = cluster.run(&["exec", "device_run", "devices=n1"]);
         assert!(status == 0 && out.contains(printed), "{status}: {out}{err}");

@@ -33,11 +33,17 @@ pub(super) fn reads_lines(
     interrupt: &CtrlCHandler,
 ) -> Result<bool, Error> {
     interrupt.set_job_id(job);
+    let mut has_ended = false;
     loop {
-        match is_reader(&client.info(job)?) {
-            Some(is_reader) => return Ok(is_reader),
-            None => client.wait(job, Some(POLL_INTERVAL / 4))?,
+        let known = match client.info(job) {
+            // The cluster may be back after the wait.
+            Err(_) if !has_ended => None,
+            info => is_reader(&info?),
         };
+        match known {
+            Some(is_reader) => return Ok(is_reader),
+            None => has_ended = client.wait(job, Some(POLL_INTERVAL / 4))?,
+        }
     }
 }
 
