@@ -132,6 +132,20 @@ fn init_rejects_invalid_ids_and_names() {
 }
 
 #[test]
+fn init_refuses_a_token_as_the_password() {
+    let (address, folder) = allocate_address_and_dir();
+    let (data, file) = (folder.join("d"), folder.join("password"));
+    std::fs::write(&file, "tba_0123456789ab_secret\n").expect("a file");
+    let (data_text, file_text) = (data.display().to_string(), file.display().to_string());
+    let place = ["init", "--data", &data_text, "--listen", &address.to_string()];
+    let node = ["--node-id", "11", "--name", "n11", "--cluster", "c"];
+    let refused = tiebeamd(&[&place[..], &node, &["--admin-password-file", &file_text]].concat());
+    assert!(refused.code != 0 && refused.err.contains(&file_text), "{}", refused.err);
+    assert!(!refused.err.contains("tba_") && !data.exists(), "{}", refused.err);
+    std::fs::remove_dir_all(&folder).expect("the test's own folder");
+}
+
+#[test]
 fn an_invalid_setting_is_reported_with_its_source() {
     let node = TestNode::init(Options::default());
     let file = node.data.join("tiebeamd.yaml");

@@ -15,6 +15,7 @@ use crate::local::wall_clock::wall_now;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tiebeam_core::State;
+use tiebeam_core::access::api_tokens::is_token;
 use tiebeam_core::initial_state::{GENESIS, InitialClusterParams};
 use tiebeam_proto::canonical::hex;
 use tiebeam_replica::raft_log::RaftLogSettings;
@@ -196,6 +197,12 @@ fn read_or_generate_password(
         let text = Secret::read(file)
             .map_err(|error| ClusterInitError::PasswordFile(file.clone(), error))?;
         let line = text.expose().lines().next().unwrap_or_default().to_owned();
+        if is_token(&line) {
+            return Err(ClusterInitError::Argument(format!(
+                "--admin-password-file: {} has a token. Write a password of your choice into it",
+                file.display()
+            )));
+        }
         return Ok((Secret::new(line), None));
     }
     let made = hex(&random_bytes::<12>().map_err(ClusterInitError::Keys)?);

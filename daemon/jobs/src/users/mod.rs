@@ -200,7 +200,7 @@ pub(crate) fn check_password_form(params: &Params) -> Result<(), RpcError> {
     let Some(password) = SharedArgs::read(params).password else { return Ok(()) };
     if is_token(password) {
         let error = invalid_param(name, format!("`{name}` has the form of a token"));
-        return Err(error.hint("choose another password. A token logs in without being set as one"));
+        return Err(error.hint("choose another password. HTTP Basic accepts a token as it is"));
     }
     if password.is_empty() || password.len() > PASSWORD_BYTES_MAX {
         let text = format!("`{name}` must have 1 to {PASSWORD_BYTES_MAX} bytes");
