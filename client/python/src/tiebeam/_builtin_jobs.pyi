@@ -171,9 +171,10 @@ class BuiltInJobs(Generic[R]):
         Replace the certificate that clients see. Fails unless the key matches the certificate, the
         certificate is valid now, its chain verifies, and it covers every node's advertised address.
         Intermediate certificates in `ca` are also sent to clients. All nodes then use the
-        certificate for new connections, and existing connections stay open. The key is encrypted
-        and never shown. Connections between nodes always use the cluster's own certificates.
-        Returns the details of the certificate.
+        certificate for new connections. Open connections stay, unless the issuer changes: then each
+        ends after its running or next call. The key is encrypted and never shown. Connections
+        between nodes always use the cluster's own certificates. Returns the details of the
+        certificate.
 
         Args:
             key: the private key, in PEM format
@@ -1655,7 +1656,8 @@ class BuiltInJobs(Generic[R]):
         """
         Run a program for devices, such as a reimage, loan or return. The program must have been
         defined by `device_define` with `acts: true`, or with `reads: lines` to follow a log. Exit
-        status 0 means success. Returns `{device: {result, by, output}}`.
+        status 0 means success. Returns `{device: {result, by, output}}`. A program that reads lines
+        returns `command` in place of `output`: the name under which `job_output` has its lines.
 
         Args:
             devices: the devices: names, ranges such as n[01-20], `all`, `group:g`, `label=value`,

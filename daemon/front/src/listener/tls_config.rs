@@ -63,8 +63,8 @@ pub struct TlsConfig {
     joining: ArcSwapOption<ServerConfig>,
 }
 
-/// What one handshake uses. It is read as a whole, so that a handshake during a replacement never
-/// gets parts of two configurations.
+/// What one handshake uses. It is read as a whole, so that `issuer_change` belongs to the
+/// certificate that a client sees, also during a replacement.
 #[derive(Clone, Debug)]
 pub(crate) struct Served {
     pub(crate) config: Arc<ServerConfig>,

@@ -33,7 +33,8 @@ pub(crate) static JOB: Job = Job {
         description: "Fails unless the key matches the certificate, the certificate is valid now, \
             its chain verifies, and it covers every node's advertised address. Intermediate \
             certificates in `ca` are also sent to clients. All nodes then use the \
-            certificate for new connections, and existing connections stay open. The key is \
+            certificate for new connections. Open connections stay, unless the issuer changes: \
+            then each ends after its running or next call. The key is \
             encrypted and never shown. Connections between nodes always use the cluster's \
             own certificates. Returns the details of the certificate.",
         params: Args::PARAMS,

@@ -27,7 +27,8 @@ pub(crate) static JOB: Job = Job {
         summary: "Run a program for devices, such as a reimage, loan or return",
         description: "The program must have been defined by `device_define` with `acts: true`, \
             or with `reads: lines` to follow a log. Exit status 0 means success. \
-            Returns `{device: {result, by, output}}`.",
+            Returns `{device: {result, by, output}}`. A program that reads lines returns \
+            `command` in place of `output`: the name under which `job_output` has its lines.",
         params: Args::PARAMS,
         examples: &[r#"{"devices": "n0017", "program": "reimage"}"#],
         scope: Some(|state, caller, params| {
