@@ -11,8 +11,10 @@ import tiebeam
 
 from lab.approvals import Rule
 from lab.cluster import PATIENCE, need, program, wait_for
-from lab.devices import new_name, register
-from lab.sshd import open_sshd
+from lab.devices import new_name, register, trust
+from lab.journald import open_journald
+from lab.sshd import open_sshd, write_script
+from lab.transcript import CTRL_C, Terminal
 
 PROGRAMS = {"exec.enabled": True, "exec.allow": "/bin/sh", "exec.users": getpass.getuser()}
 TAIL = ["tail", "-n", "50", "-f", "{param:file}"]
@@ -156,6 +158,42 @@ def test_the_command_line_follows_a_log_until_ctrl_c(cluster, device, log):
     job = next(cluster.client.history(name="device_run"))["job"]
     assert cluster.result(job).name == "CANCELLED" and "line 4" in printed(cluster, job)
     wait_for("the end of tail", lambda: not is_followed(log))
+
+
+@pytest.mark.long
+def test_the_transcript_of_following_a_units_journal(make_cluster, tmp_path):
+    cluster = make_cluster(settings={"exec.enabled": True})
+    cluster.user("bob", "exausers")
+    admin = Terminal(cluster.cli_environment())
+    bob = Terminal(cluster.cli_environment("bob"), "bob")
+    with open_journald(tmp_path, "n0017") as journald, open_sshd(tmp_path) as sshd:
+        pid_file = tmp_path / "journalctl.pid"
+        script = f'echo $$ > {pid_file}; exec {journald.journalctl} "$@"'
+        write_script(sshd.programs / "journalctl", script)
+        cluster.output("credential_set", sshd.credential, name="login")
+        fields = {"address": sshd.host, "ssh": sshd.access | {"credential": "login"}}
+        cluster.output("device_set", fields, devices="n0017", groups=["teaching"])
+        assert not trust(cluster, "n0017")
+        journald.log("slurmd", "launch task 4711.0")
+
+        admin("""tiebeam device define program journal --as '{on: device, reads: lines,
+    argv: [journalctl, -f, -n, "50", -u, "{param:unit}"], params: [{name: unit, type: name}]}'""")
+        admin("tiebeam permit issue bob --may device_run/journal --devices group:teaching")
+        with bob.typing("tiebeam device run n0017 journal --with '{unit: slurmd}'", 130) as screen:
+            screen.shows(r"n0017 slurmd\[\d+\]: launch task 4711.0\n")
+            journald.log("munged", "of another unit")
+            journald.log("slurmd", "launch task 4712.0")
+            screen.shows("launch task 4712.0\n")
+            screen.press(CTRL_C)
+        job = next(cluster.client.history(name="device_run"))["job"]
+        assert cluster.result(job).name == "CANCELLED"
+        assert "4712.0" in printed(cluster, job) and "another unit" not in printed(cluster, job)
+        wait_for("the end of journalctl", lambda: not runs(pid_file.read_text().strip()))
+
+
+def runs(pid):
+    """A process that nobody has reaped has no program."""
+    return os.path.exists(f"/proc/{pid}/exe")
 
 
 def test_a_reader_holds_nothing_up_and_spends_no_use(cluster, device, log):

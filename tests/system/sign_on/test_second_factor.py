@@ -14,9 +14,12 @@ import tiebeam
 
 from lab.approvals import Rule
 from lab.buckets import session
-from lab.cluster import PASSWORD, PATIENCE, lacking, need, own_address, program, wait_for
+from lab.cluster import PASSWORD, PATIENCE, lacking, need, program, wait_for
+from lab.site import open_site
 from lab.totp import Clock, Factor, enrol, session_of
+from lab.transcript import Terminal
 from network.wire import websocket_subscription
+from sign_on.factors import answer, ask_for_factors, new_administrator
 from sign_on.logins import entry, files_with, log_in, rpc, status, token_status
 
 ROUTES = ["/api/v1/status", "/api/v1/checks", "/metrics", "/v1/kv/app", "/apis/fas/v1/images"]
@@ -30,30 +33,12 @@ def clock(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def cluster(make_module_cluster, clock):
-    cluster = make_module_cluster(environment=clock.environment)
-    cluster.output("group_create", groupname="ops", groupid=3500)
-    login = {"totp_groups": ["ops"], "totp_jobs": ["device_hold", "group_list"]}
-    cluster.output("general_settings", changes={"login": login})
-    return cluster
+    return ask_for_factors(make_module_cluster(environment=clock.environment))
 
 
 @pytest.fixture
 def name(cluster):
-    """An administrator who needs a factor, and has none yet. A device has the same name."""
-    name = f"dana{next(_numbers)}"
-    cluster.user(name, "exaadm")
-    cluster.output("user_modify", username=name, additional_groups=["ops"])
-    cluster.output("device_set", devices=name, address=own_address())
-    return name
-
-
-def answer(cluster, *params, **options):
-    """`token`, the name and field of an error, or the text of a refusal."""
-    response = rpc(cluster, "user_login", *params, **options)
-    if response.status_code != 200:
-        return f"{response.status_code} {response.text}"
-    data = response.json().get("error", {}).get("data")
-    return f"{data['name']} {data.get('field')}" if data else "token"
+    return new_administrator(cluster)
 
 
 def test_the_password_alone_opens_no_route(cluster, clock, name):
@@ -242,6 +227,38 @@ def test_the_command_line_enrols_and_asks_for_a_fresh_code(cluster, clock, name,
     assert answer(cluster, name, PASSWORD) == "code_required secret"
     os.close(keyboard)
     os.close(terminal)
+
+
+@pytest.mark.long
+def test_the_transcript_of_a_power_cycle_with_a_fresh_code(tmp_path):
+    if os.geteuid():
+        lacking("root, who uses the node's socket")
+    clock = Clock(tmp_path)
+    with open_site(tmp_path, environment=clock.environment) as site:
+        cluster, host = site.cluster, site.machine("n0017", ssh=True).host
+        [node] = cluster.nodes
+        cluster.user("dana", "exaadm")
+        root = Terminal({"HOME": str(tmp_path), "TIEBEAM_SOCKET": str(node.socket)})
+        place = {"TIEBEAM_URL": node.url, "TIEBEAM_CA": str(cluster.ca_file)}
+        dana = Terminal(place | {"HOME": str(tmp_path / "dana")}, "dana")
+
+        root(
+            "tiebeam general settings --changes "
+            "'{login: {totp_groups: [exaadm], totp_jobs: [device_power]}}'"
+        )
+        with dana.typing("tiebeam login dana") as screen:
+            screen.answer("Password of dana: ", PASSWORD, hidden=True)
+            lead = "Your group needs a second factor. Scan this, or type the key"
+            factor = Factor(screen.shows(lead + r" (\w{32})")[1], clock)
+            screen.answer("Code: ", factor.code())
+        clock.advance(3600)
+        with dana.typing("tiebeam device power n0017 --to cycle      # an hour later") as screen:
+            screen.shows("needs a fresh code")
+            assert not host.resets
+            screen.answer("device_power needs a fresh code: ", factor.code())
+        assert host.resets == ["ForceOff", "On"] and host.up
+        root('tiebeam user totp remove dana --reason "lost phone"')
+        assert answer(cluster, "dana", PASSWORD) == "code_required secret"
 
 
 def test_a_user_of_the_directory_enrols_and_no_token_goes_there(cluster, clock, slapd):

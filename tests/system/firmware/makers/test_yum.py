@@ -1,5 +1,6 @@
 """Firmware from a yum repository that createrepo_c has made."""
 
+import contextlib
 import gzip
 import hashlib
 import re
@@ -9,11 +10,14 @@ import subprocess
 import pytest
 
 from lab.cluster import need, own_address
-from lab.neighbour import printed_by, serving
+from lab.neighbour import certificate, printed_by, serving
 from lab.packages import described, write_rpm
+from lab.site import open_site
+from lab.transcript import Terminal
 
 NGINX = """daemon off; master_process off; pid nginx.pid; events {{}}
-http {{ access_log off; server {{ listen {host}:8080; root {root}; }} }}"""
+http {{ access_log off; server {{ listen {host}:8080 {tls}; root {root}; }} }}"""
+TLS = "ssl; ssl_certificate cert.pem; ssl_certificate_key key.pem"
 BOTH = ["image", "image-2.41"]
 
 
@@ -50,16 +54,25 @@ def zstd(content):
     return subprocess.run([need("zstd")], input=content, capture_output=True, check=True).stdout
 
 
+@contextlib.contextmanager
+def nginx(folder, root, https=False):
+    """Yields the URL of `root`. With `https`, the folder gets the file `authority.pem`."""
+    host, settings = own_address(), folder / "nginx.conf"
+    if https:
+        certificate(folder, host)
+    settings.write_text(NGINX.format(host=host, root=root, tls=TLS if https else ""))
+    argv = [need("nginx"), "-p", folder, "-c", settings, "-e", "stderr"]
+    with serving(argv, folder / "nginx.log", (host, 8080)):
+        yield f"{'https' if https else 'http'}://{host}:8080"
+
+
 @pytest.mark.parametrize("compression", ["gz", "xz", "zstd"])
 def test_every_version_is_loaded_once(rack, repository, tmp_path, compression):
     index(repository, "--general-compress-type", compression.replace("zstd", "gz"))
     if compression == "zstd":
         rewrite_primary(repository, zstd)
-    host = own_address()
-    (tmp_path / "nginx.conf").write_text(NGINX.format(host=host, root=repository))
-    argv = [need("nginx"), "-p", tmp_path, "-c", tmp_path / "nginx.conf", "-e", "stderr"]
-    with serving(argv, tmp_path / "nginx.log", (host, 8080)):
-        url = f"http://{host}:8080/repodata/repomd.xml"
+    with nginx(tmp_path, repository) as server:
+        url = f"{server}/repodata/repomd.xml"
         print(rack.cluster.cli("firmware", "image", "load", url, "--dry-run").stdout)
         assert not rack.images()
         print(rack.cluster.cli("firmware", "image", "load", url).stdout)
@@ -69,6 +82,30 @@ def test_every_version_is_loaded_once(rack, repository, tmp_path, compression):
     }
     again = rack.load("repodata/repomd.xml")
     assert again == {"added": [], "known": BOTH, "refused": {}, "skipped": 1}
+
+
+@pytest.mark.long
+def test_the_transcript_of_a_load_from_nginx_over_https(rack, packages, tmp_path):
+    repository = tmp_path / "www/repository/shasta-firmware"
+    repository.mkdir(parents=True)
+    shutil.copy(packages / "tools.rpm", repository)
+
+    def publish(name, version):
+        write_rpm(repository / f"{name}.rpm", described(name, "DL360", "BMC", version))
+        index(repository)
+
+    trusting = {"SSL_CERT_FILE": tmp_path / "authority.pem", "NO_PROXY": "*"}
+    with (
+        nginx(tmp_path, tmp_path / "www", https=True) as server,
+        open_site(tmp_path, environment=trusting) as site,
+    ):
+        url = f"{server}/repository/shasta-firmware/repodata/repomd.xml"
+        publish("ilo5_230", "2.30")
+        assert "certificate" in rack.refusal(url), "that site trusts another authority"
+        site.cluster.cli("firmware", "image", "load", url)
+        publish("ilo5_241", "2.41")
+        shown = Terminal(site.cluster.cli_environment())(f"tiebeam firmware image load {url}")
+    assert shown == "added:\n- ilo5_241\nknown:\n- ilo5_230\nrefused: {}\nskipped: 1\n"
 
 
 def test_a_repository_over_https_may_have_source_packages(rack, repository, https):
