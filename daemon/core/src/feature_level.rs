@@ -148,6 +148,8 @@ pub const STORE_PASSPHRASES: u32 = 25;
 pub const LINE_READERS: u32 = 25;
 /// From this feature level on, every node asks for the code of a second factor.
 pub const SECOND_FACTOR: u32 = 25;
+/// From this feature level on, the indexes of Consul's API continue from a restore's time.
+pub const TIMED_INDEXES: u32 = 25;
 
 /// The level of the previous release. Below it a master runs only what an upgrade or a running
 /// service needs, so no other job compares the cluster's level with one up to here.

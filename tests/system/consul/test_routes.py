@@ -14,7 +14,6 @@ from lab.watchers import wait_for_watchers
 from values.vault import mark, new_password, revision
 
 pytestmark = pytest.mark.long
-GAP = 1_000_000_000
 # Longer than a call's patience, so that its end cannot pass for a wake-up.
 WAIT = "wait=5m"
 
@@ -199,8 +198,18 @@ def test_a_restore_raises_every_index(make_cluster, tiebeamd):
         (f"GET @/port?index={lost}&{WAIT}", [["@/port", "80"]]),
         (f"PUT @/port?cas={saved} 1", False),
     )
-    assert after.get("@/port").json()[0]["ModifyIndex"] == after.get("@/absent").index == GAP
-    check(after, (f"PUT @/port?cas={GAP} 82", True))
+    first = after.get("@/absent").index
+    assert lost < after.get("@/port").json()[0]["ModifyIndex"] == first
+    check(after, (f"PUT @/port?cas={first} 82", True))
+    restore()
+    again = administrator(cluster, cluster.nodes[0])
+    assert first + 1 < (second := again.get("@/port").index) < 2**53
+    check(
+        again,
+        (f"GET @/port?index={first + 1}&{WAIT}", [["@/port", "80"]]),
+        (f"PUT @/port?cas={first} 1", False),
+        (f"PUT @/port?cas={second} 83", True),
+    )
 
 
 def test_a_node_without_a_majority_answers_only_stale_reads(make_cluster):

@@ -3,6 +3,7 @@
 use super::path::ConfigPath;
 use super::tree::{ConfigTree, TreeNode};
 use crate::apply::cluster_recovery::GAP;
+use crate::feature_level::TIMED_INDEXES;
 use crate::replicated_state::State;
 use std::sync::Arc;
 use tiebeam_proto::keys::KeyMatch;
@@ -11,9 +12,13 @@ use tiebeam_proto::keys::KeyMatch;
 pub type Subtree = (ConfigPath, Arc<TreeNode>);
 
 /// The index that stands for a revision. A restore brings old revisions back, and clients miss a
-/// change whose index does not rise.
+/// change whose index does not rise. Two restores can have the same revision, so indexes continue
+/// from the restore's time in microseconds. That stays below 2^53 until the year 2255.
 pub fn index_of(state: &State, revision: u64) -> u64 {
-    revision.max(state.revision / GAP * GAP).max(1)
+    let restored = state.revision / GAP * GAP;
+    let time = state.recovery.time.filter(|_| state.feature_level >= TIMED_INDEXES);
+    let first = time.and_then(|it| u64::try_from(it.0).ok()).unwrap_or(0).max(restored);
+    (first + revision.saturating_sub(restored)).max(1)
 }
 
 /// The path at or below which all matching keys lie.
@@ -48,4 +53,28 @@ pub fn collect_leaves((path, node): Subtree, leaves: &mut Vec<Subtree>) {
 /// Whether a key lies at or below the node.
 pub fn has_leaf(node: &TreeNode) -> bool {
     node.as_map().is_none() || node.children().any(|(_, child)| has_leaf(child))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::single_node_state;
+    use tiebeam_proto::time::Time;
+
+    #[test]
+    fn indexes_continue_from_the_time_of_a_restore() {
+        let restored = 1_800_000_000_000_000;
+        for (revision, time, feature_level, indexes) in [
+            (9, None, TIMED_INDEXES, [1, 7, 9]),
+            (GAP + 2, Some(restored as i64), TIMED_INDEXES, [restored, restored, restored + 2]),
+            // A node of the last release gives these.
+            (GAP + 2, Some(restored as i64), TIMED_INDEXES - 1, [GAP, GAP, GAP + 2]),
+            (GAP + 2, None, TIMED_INDEXES, [GAP, GAP, GAP + 2]),
+            (GAP + 2, Some(-1), TIMED_INDEXES, [GAP, GAP, GAP + 2]),
+        ] {
+            let mut state = State { revision, feature_level, ..single_node_state() };
+            state.recovery.time = time.map(Time);
+            assert_eq!([0, 7, revision].map(|it| index_of(&state, it)), indexes);
+        }
+    }
 }

@@ -44,7 +44,7 @@ impl KeyRead<'_> {
 
     fn is_due(&self, state: &State) -> bool {
         let Some(index) = self.query.index else { return true };
-        let is_current = || (self.index(state)..=state.revision.max(1)).contains(&index);
+        let is_current = || (self.index(state)..=index_of(state, state.revision)).contains(&index);
         if self.known.get().is_none() && !is_current() {
             return true;
         }
