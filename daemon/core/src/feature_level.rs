@@ -150,6 +150,8 @@ pub const LINE_READERS: u32 = 25;
 pub const SECOND_FACTOR: u32 = 25;
 /// From this feature level on, the indexes of Consul's API continue from a restore's time.
 pub const TIMED_INDEXES: u32 = 25;
+/// From this feature level on, the limit of a text below `app` counts its own bytes, not its JSON.
+pub const TEXT_SIZE: u32 = 25;
 
 /// The level of the previous release. Below it a master runs only what an upgrade or a running
 /// service needs, so no other job compares the cluster's level with one up to here.

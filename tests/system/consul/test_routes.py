@@ -339,6 +339,15 @@ def test_a_refusal_is_one_line_and_changes_nothing(cluster, admin, shop):
     assert not [file for node in cluster.nodes for file in files_with(node, password)]
 
 
+@pytest.mark.parametrize("text", ["x" * (512 << 10), '"\n' * 200_000], ids=["most", "escaped"])
+def test_the_limit_counts_the_bytes_of_a_text(cluster, shop, text):
+    shop.put("@/text", text)
+    shop.put("@/text", "short")
+    cluster.output("config_undo", revision=revision(cluster))
+    assert shop.get("@/text?raw").text == text
+    check(shop, ("DELETE @/text", True))
+
+
 def test_a_full_configuration_refuses_more(shop):
     text = "x" * (500 << 10)
     check(

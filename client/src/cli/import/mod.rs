@@ -161,7 +161,7 @@ fn find_unfit(above: &str, values: &Map<String, Value>, refused: &mut Vec<String
             ));
         } else if let Value::Object(below) = value {
             find_unfit(&format!("{path}/"), below, refused);
-        } else if value.to_string().len() > bytes_max {
+        } else if value.as_str().map_or_else(|| value.to_string().len(), str::len) > bytes_max {
             refused.push(format!("{path} is larger than {} KiB", bytes_max >> 10));
         }
     }

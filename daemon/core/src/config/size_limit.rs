@@ -7,7 +7,7 @@
 
 use super::diff::diff_trees;
 use super::path::{ConfigPath, without_descendants};
-use super::tree::{ConfigTree, TreeError, TreeNode, sealed_secret_digest};
+use super::tree::{ConfigTree, LeafLimit, TreeError, TreeNode, sealed_secret_digest};
 use crate::feature_level;
 use crate::raft_proposal::PlannedStateWrite;
 use crate::replicated_state::State;
@@ -112,9 +112,12 @@ impl State {
         value: &Value,
     ) -> Result<ConfigTree, TreeError> {
         let is_net = self.feature_level >= feature_level::NET_SIZE;
-        let bytes_max =
-            if is_net && path.section() == "app" { APP_VALUE_BYTES_MAX } else { CONFIG_LIMITS.0 };
-        let changed = config.set_within(path, value, self.revision + 1, bytes_max)?;
+        let is_large = is_net && path.section() == "app";
+        let limit = LeafLimit {
+            bytes_max: if is_large { APP_VALUE_BYTES_MAX } else { CONFIG_LIMITS.0 },
+            counts_text: is_large && self.feature_level >= feature_level::TEXT_SIZE,
+        };
+        let changed = config.set_within(path, value, self.revision + 1, limit)?;
         let bytes = changed.size_bytes();
         if is_net {
             // This bounds the work of a job that the net check will refuse anyway.
@@ -140,6 +143,23 @@ mod tests {
     use super::*;
     use crate::fixture;
     use serde_json::json;
+
+    #[test]
+    fn a_text_counts_its_own_bytes_from_its_level_on() {
+        let at = ConfigPath::parse("app/text").unwrap();
+        for (text, fits_before, fits) in [
+            ("x".repeat(APP_VALUE_BYTES_MAX - 2), true, true),
+            ("x".repeat(APP_VALUE_BYTES_MAX), false, true),
+            ("\"\n".repeat(200_000), false, true),
+            ("x".repeat(APP_VALUE_BYTES_MAX + 1), false, false),
+        ] {
+            let verdicts = [feature_level::TEXT_SIZE - 1, feature_level::TEXT_SIZE].map(|level| {
+                let state = State { feature_level: level, ..fixture::single_node_state() };
+                state.with_value_within_size_limit(&state.config, &at, &json!(text)).is_ok()
+            });
+            assert_eq!(verdicts, [fits_before, fits], "{} bytes", text.len());
+        }
+    }
 
     fn full_state(level: u32) -> State {
         let mut state = State { feature_level: level, ..fixture::single_node_state() };

@@ -41,6 +41,8 @@ use std::sync::{Arc, OnceLock};
 use tiebeam_proto::canonical;
 use tiebeam_proto::limits::APP_VALUE_BYTES_MAX;
 
+pub(super) use build::LeafLimit;
+
 /// A map with at most this many children gets its digest in one pass. A larger map is split into
 /// buckets, each with its own digest.
 pub const NARROW_MAX: usize = 64;
@@ -541,7 +543,8 @@ impl ConfigTree {
         value: &Value,
         revision: u64,
     ) -> Result<ConfigTree, TreeError> {
-        self.set_within(path, value, revision, APP_VALUE_BYTES_MAX)
+        let limit = LeafLimit { bytes_max: APP_VALUE_BYTES_MAX, counts_text: true };
+        self.set_within(path, value, revision, limit)
     }
 
     /// As [`ConfigTree::set`], with this size limit for each leaf.
@@ -550,11 +553,11 @@ impl ConfigTree {
         path: &ConfigPath,
         value: &Value,
         revision: u64,
-        bytes_max: usize,
+        limit: LeafLimit,
     ) -> Result<ConfigTree, TreeError> {
         let names: Vec<_> = path.segments().collect();
         let old = self.get(path);
-        let node = build_node(path, names.len(), value, old, revision, bytes_max)?;
+        let node = build_node(path, names.len(), value, old, revision, limit)?;
         if old.is_some_and(|old| Arc::ptr_eq(old, &node)) {
             return Ok(self.clone());
         }

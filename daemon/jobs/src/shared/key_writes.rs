@@ -17,7 +17,6 @@ use tiebeam_core::templates::all_templates;
 use tiebeam_core::{ConfigPath, ConfigTree, State};
 use tiebeam_proto::json::integers_fit_i64;
 use tiebeam_proto::keys::{INDEX_OUTPUT, KeyMatch, TOO_LARGE_OUTPUT};
-use tiebeam_proto::limits::APP_VALUE_BYTES_MAX;
 use tiebeam_proto::{FailureCause, RpcError};
 
 params! { struct Args<'a> {
@@ -242,13 +241,11 @@ pub(crate) fn value_of_text(run: &Run) -> Result<Value, JobError> {
 
 /// Marks the failure of a write of text if a size limit explains it.
 pub(crate) fn check_size(run: &Run, written: Result<(), JobError>) -> Result<(), JobError> {
-    let Args { value, as_text, .. } = Args::read(run.params());
-    if !as_text {
+    if !Args::read(run.params()).as_text {
         return written;
     }
-    let is_too_large = || value.is_some_and(|it| it.to_string().len() > APP_VALUE_BYTES_MAX);
     let error = match written {
-        Err(error) if !is_too_large() => return Err(error),
+        Err(error) if error.cause() != Some(FailureCause::TooLarge) => return Err(error),
         written => written.and_then(|()| run.check_size()),
     };
     error.map_err(|error| JobError::Caused {

@@ -8,6 +8,14 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use tiebeam_proto::limits::CONFIG_LIMITS;
 
+/// The size limit of each leaf.
+#[derive(Clone, Copy)]
+pub(in crate::config) struct LeafLimit {
+    pub bytes_max: usize,
+    /// Whether a text counts without its quotes and escapes.
+    pub counts_text: bool,
+}
+
 /// Builds the node for `value`, reusing the unchanged subtrees of `old`.
 pub(super) fn build_node(
     at: &ConfigPath,
@@ -15,7 +23,7 @@ pub(super) fn build_node(
     value: &Value,
     old: Option<&Arc<TreeNode>>,
     revision: u64,
-    bytes_max: usize,
+    limit: LeafLimit,
 ) -> Result<Arc<TreeNode>, TreeError> {
     // Count the nesting inside a list towards the depth limit, although a list is a leaf. The JSON
     // parser could not read back a snapshot that is nested too deeply.
@@ -26,8 +34,10 @@ pub(super) fn build_node(
     let object = value.as_object().filter(|_| sealed_secret_digest(value).is_none());
     let Some(object) = object else {
         let leaf = new_leaf(value.clone(), revision);
-        if leaf.bytes > bytes_max {
-            return Err(TreeError::ValueTooLarge { at: at.clone(), bytes: leaf.bytes, bytes_max });
+        let LeafLimit { bytes_max, counts_text } = limit;
+        let bytes = value.as_str().filter(|_| counts_text).map_or(leaf.bytes, str::len);
+        if bytes > bytes_max {
+            return Err(TreeError::ValueTooLarge { at: at.clone(), bytes, bytes_max });
         }
         return Ok(reuse_if_equal(TreeNode::Leaf(leaf), old));
     };
@@ -42,7 +52,7 @@ pub(super) fn build_node(
         let old = old.and_then(|old| old.as_map()?.get(name));
         children.insert(
             Arc::from(name.as_str()),
-            build_node(&at.child(name), depth + 1, value, old, revision, bytes_max)?,
+            build_node(&at.child(name), depth + 1, value, old, revision, limit)?,
         );
     }
     Ok(reuse_if_equal(TreeNode::Map(MapNode::from_children(children, revision)), old))

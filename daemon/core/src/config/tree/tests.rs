@@ -58,7 +58,7 @@ fn each_limit_has_its_own_error() {
     let tree = ConfigTree::new().set(&p("app/a"), &json!(1), 1).unwrap();
     assert_eq!(tree.set(&p("app/a/b"), &json!(1), 2), Err(TreeError::NotAMap(p("app/a"))));
     assert_eq!(tree.set(&ConfigPath::root(), &json!(1), 2), Err(TreeError::Root));
-    let long = json!("x".repeat(APP_VALUE_BYTES_MAX));
+    let long = json!("x".repeat(APP_VALUE_BYTES_MAX + 1));
     assert!(matches!(tree.set(&p("app/b"), &long, 2), Err(TreeError::ValueTooLarge { .. })));
     let deep = "a/".repeat(40) + "b";
     assert!(matches!(tree.set(&p(&deep), &json!(1), 2), Err(TreeError::TooDeep(_))));
