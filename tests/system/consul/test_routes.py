@@ -170,7 +170,7 @@ def test_a_query_sleeps_until_its_own_answer_differs(cluster, admin, shop):
         (f"GET @/web/port?index={old - 1}&{WAIT}", port),
         (f"GET @/web/port?index={old + 1000}&{WAIT}", port),
         (f"GET @/web/port?index={old}&wait=10ms", port),
-        (f"GET @/web/port?index={old}&wait=0m0.01s", port),
+        (f"GET @/web/port?index={old}&wait=0m0.01234567890123456s", port),
     )
     targets = ["@/web/port?", "@/we?recurse&", "@/web/new?"]
     key, prefix, absent = (shop.send("GET", f"{it}index={old}&{WAIT}") for it in targets)
