@@ -110,6 +110,7 @@ def test_a_prefix_may_end_inside_a_name(admin, shop):
         ("GET @/a?recurse", [["@/a-b", "3"], ["@/a/b", "1"], ["@/a/c/d", "2"], ["@/ab", "4"]]),
         ("GET @/a?keys&separator=/", ["@/a-b", "@/a/", "@/ab"]),
         ("GET @/a/?keys&separator=/", ["@/a/b", "@/a/c/"]),
+        ("GET @/a/?keys&seperator=/", ["@/a/b", "@/a/c/"]),
         ("GET @/c?recurse", None),
         ("GET @/b/?keys", None),
         ("DELETE @/a/?recurse", True),

@@ -97,6 +97,8 @@ pub(super) async fn get(
     };
     context.check_user_limit()?;
     let read = context.shared.service.read_keys(context.call_context(), asked).await?;
+    // Consul still takes this old spelling.
+    let separator = query.text("separator").or(query.text("seperator"));
     let mut answer = match read.keys.first().filter(|_| !is_folder_key) {
         None if !(has_names && key.0.is_empty()) => {
             http_response::text_without_newline(StatusCode::NOT_FOUND, "")
@@ -104,7 +106,7 @@ pub(super) async fn get(
         Some(only) if is_one && query.has("raw") => {
             http_response::text_without_newline(StatusCode::OK, &only.text)
         }
-        _ if has_names => json(&names(&read.keys, &key.0, query.text("separator"))),
+        _ if has_names => json(&names(&read.keys, &key.0, separator)),
         _ => json(&Vec::from_iter(read.keys.iter().map(entry))),
     };
     context.charge_response_memory(answer.body_mut());
