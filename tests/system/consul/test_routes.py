@@ -359,6 +359,16 @@ def test_a_full_configuration_refuses_more(shop):
     )
 
 
+def test_a_refusal_names_the_route_or_the_change_in_its_way(admin, shop):
+    assert "GET /v1/catalog/services:" in refusal(shop, "GET /v1/catalog/services?dc=dc1", 501)
+    shop.put("@/port", "80")
+    change = {"path": f"{shop.path}/port", "value": "81"}
+    job = admin.exec("config_set", change, confirm_within_s=600).job_id
+    assert all(job in refusal(shop, it, 409) for it in ("PUT @/port 82", "DELETE @/port"))
+    check(shop, ("PUT @/host a", True), ("GET @/port?raw", "81"))
+    admin.exec("config_confirm", {"job_id": job})
+
+
 def test_a_freeze_and_the_rule_of_two_persons_apply(make_cluster):
     cluster = make_cluster(2)
     shop = Tenant(cluster)

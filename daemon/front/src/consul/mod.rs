@@ -42,10 +42,15 @@ fn unsupported(what: &str) -> Refusal {
     Refusal(StatusCode::NOT_IMPLEMENTED, text)
 }
 
+fn unknown_route(parts: &Parts) -> Refusal {
+    unsupported(&format!("route {} {}", parts.method, parts.uri.path()))
+}
+
 impl From<RpcError> for Refusal {
     fn from(error: RpcError) -> Refusal {
         let status = match error.code {
             ErrorCode::LoginRequired | ErrorCode::Forbidden => StatusCode::FORBIDDEN,
+            ErrorCode::Conflict => StatusCode::CONFLICT,
             ErrorCode::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             ErrorCode::NoMaster
             | ErrorCode::TooBusy
@@ -131,7 +136,7 @@ async fn serve(
                 json!({"Config": {"NodeName": service.node_name(), "Datacenter": DATACENTER}})
             }
             (true, "status/peers") => json!(service.voter_addresses()),
-            _ => return Err(unsupported("such route")),
+            _ => return Err(unknown_route(parts)),
         };
         return Ok(http_response::json(StatusCode::OK, &answer));
     };
@@ -143,7 +148,7 @@ async fn serve(
             writes::put(&context, &key, &query, text).await?
         }
         Method::DELETE => writes::delete(&context, &key, &query).await?,
-        _ => return Err(unsupported("such route")),
+        _ => return Err(unknown_route(parts)),
     };
     Ok(http_response::json(StatusCode::OK, &is_done.into()))
 }

@@ -110,6 +110,7 @@ fn answer(result: &ResultObject) -> Result<bool> {
         (_, Some(FailureCause::IndexDiffers)) => return Ok(false),
         (_, Some(FailureCause::Frozen)) => StatusCode::FORBIDDEN,
         (_, Some(FailureCause::TooLarge)) => StatusCode::PAYLOAD_TOO_LARGE,
+        (Some(Outcome::Conflict), _) => StatusCode::CONFLICT,
         (Some(Outcome::Declined | Outcome::Failed), _) => StatusCode::BAD_REQUEST,
         _ => StatusCode::INTERNAL_SERVER_ERROR,
     };
@@ -131,7 +132,7 @@ mod tests {
     #[test]
     fn the_cause_decides_on_the_status_whatever_the_words() {
         for (cause, with, without) in [
-            (FailureCause::IndexDiffers, "false", "500"),
+            (FailureCause::IndexDiffers, "false", "409"),
             (FailureCause::Frozen, "403", "400"),
             (FailureCause::TooLarge, "413", "400"),
         ] {
