@@ -431,6 +431,9 @@ pub trait DaemonApiService:
     fn node_name(&self) -> String {
         String::new()
     }
+    fn datacenter(&self) -> String {
+        String::new()
+    }
     fn voter_addresses(&self) -> Vec<String> {
         Vec::new()
     }

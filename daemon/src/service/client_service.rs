@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 use tiebeam_core::State;
+use tiebeam_core::config::general_settings::string_setting;
 use tiebeam_core::membership::RaftId;
 use tiebeam_core::public_url::WebConsolePublicUrl;
 use tiebeam_jobs::shared::sign_on::Source;
@@ -200,6 +201,10 @@ impl DaemonApiService for ClientRpcService {
         let state = self.engine().applied.state();
         let entry = state.config.get(&State::node_path(self.node_id()));
         entry.and_then(|it| it.string_field("name")).unwrap_or_default().to_owned()
+    }
+
+    fn datacenter(&self) -> String {
+        string_setting(&self.engine().applied.state().config, "consul", "datacenter")
     }
 
     fn voter_addresses(&self) -> Vec<String> {

@@ -133,7 +133,7 @@ class Tenant(Agent):
 
 
 @contextlib.contextmanager
-def real_consul(folder, size=1):
+def real_consul(folder, size=1, datacenter="dc1"):
     """Yields an agent and all servers, the leader first. Every call needs the token."""
     hosts, token, servers = [own_address() for _ in range(size)], secrets.token_hex(16), []
     certificate(folder, *hosts)
@@ -141,6 +141,7 @@ def real_consul(folder, size=1):
         for number, host in enumerate(hosts):
             settings = {
                 "server": True,
+                "datacenter": datacenter,
                 "node_name": f"c{number}",
                 "data_dir": f"c{number}",
                 "bootstrap_expect": size,

@@ -3,6 +3,7 @@
 import json
 
 import pytest
+import tiebeam
 
 from consul.agents import HEADERS, Tenant, administrator, follower
 from lab.approvals import Rule
@@ -143,6 +144,17 @@ def test_every_node_names_itself_and_the_members(cluster, shop):
         assert (own["NodeName"], own["Datacenter"]) == (node.name, "dc1")
         assert shop.at(node).get("/v1/status/leader").json() == cluster.master().address
     assert sorted(shop.get("/v1/status/peers").json()) == sorted(it.address for it in cluster.nodes)
+
+
+def test_the_datacenter_has_the_name_of_its_setting(make_cluster):
+    cluster = make_cluster()
+    agent = administrator(cluster, cluster.nodes[0])
+    assert "consul.datacenter" in refusal(agent, "PUT @/port?dc=eu1 80", 400)
+    cluster.output("general_settings", changes={"consul": {"datacenter": "eu1"}})
+    assert agent.get("/v1/agent/self").json()["Config"]["Datacenter"] == "eu1"
+    check(agent, ("PUT @/port?dc=eu1 80", True), ("GET @/port?raw", "80"), ("GET @?dc=dc1", 400))
+    with pytest.raises(tiebeam.RpcError, match="letters, digits"):
+        cluster.output("general_settings", changes={"consul": {"datacenter": ""}})
 
 
 def test_an_index_is_a_revision(admin, shop):

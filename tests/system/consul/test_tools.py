@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from consul.agents import Tenant
+from consul.agents import Tenant, real_consul
 from lab.cluster import PATIENCE, QUICK_ELECTIONS, need, own_address, wait_for
 from lab.folders import CHECKOUT
 from lab.neighbour import prepared, printed_by, serving
@@ -106,15 +106,33 @@ def test_traefik_follows_a_change_and_its_undo_while_masters_die(tools, make_clu
         wait_for_redirect("/blue")
 
 
-def test_opentofu_applies_finds_no_drift_and_destroys(tools, shop, tmp_path):
-    (tmp_path / "main.tf").write_text(MAIN_TF)
-    variables = shop.environment() | {"HOME": str(tmp_path), "TF_VAR_root": shop.root}
+def opentofu(tools, agent, folder):
+    """Returns a function that runs `tofu` in the folder."""
+    (folder / "main.tf").write_text(MAIN_TF)
+    variables = agent.environment() | {"HOME": str(folder), "TF_VAR_root": agent.root}
 
     def tofu(line, port="8080"):
         argv = [tools / "env/bin/tofu", *line.split(), "-no-color"]
-        return printed_by(*argv, cwd=tmp_path, env=variables | {"TF_VAR_port": port})
+        return printed_by(*argv, cwd=folder, env=variables | {"TF_VAR_port": port})
 
     tofu(f"init -plugin-dir={tools}/env/plugins")
+    return tofu
+
+
+def test_opentofu_moves_with_its_state_from_another_datacenter(tools, make_cluster, tmp_path):
+    cluster = make_cluster(2)
+    shop = Tenant(cluster)
+    with real_consul(tmp_path, datacenter="eu1") as (real, _):
+        real.root = shop.root
+        opentofu(tools, real, tmp_path)("apply -auto-approve")
+        shop.consul("kv import -", stdin=real.consul("kv export @/"))
+    assert "eu1" in (tmp_path / "terraform.tfstate").read_text()
+    cluster.output("general_settings", changes={"consul": {"datacenter": "eu1"}})
+    assert "No changes." in opentofu(tools, shop, tmp_path)("plan -detailed-exitcode")
+
+
+def test_opentofu_applies_finds_no_drift_and_destroys(tools, shop, tmp_path):
+    tofu = opentofu(tools, shop, tmp_path)
     assert 'host = "db1"' in tofu("apply -auto-approve")
     applied = {"db/host": "db1", "db/pool/size": "8", "port": "8080"}
     applied = {f"{shop.root}/{key}": text for key, text in applied.items()}

@@ -25,6 +25,8 @@ pub enum SettingType {
     Url,
     /// A name, or the empty string.
     Name,
+    /// Letters, digits, `-` and `_`.
+    Label,
     /// A list of names or paths.
     Names,
 }
@@ -42,7 +44,7 @@ pub struct Setting {
 }
 
 /// Every setting.
-pub const SETTINGS: [Setting; 17] = [
+pub const SETTINGS: [Setting; 18] = [
     Setting {
         section: "approvals",
         key: "free_jobs",
@@ -70,6 +72,13 @@ pub const SETTINGS: [Setting; 17] = [
         kind: SettingType::Url,
         default: "\"\"",
         about: "The URL of a reverse proxy in front of the nodes; links in notifications use it",
+    },
+    Setting {
+        section: "consul",
+        key: "datacenter",
+        kind: SettingType::Label,
+        default: "\"dc1\"",
+        about: "The name by which Consul's clients know this cluster",
     },
     Setting {
         section: "devices",
@@ -207,6 +216,7 @@ impl Setting {
             SettingType::Word(words) => format!("one of {}", words.join(", ")),
             SettingType::Url => "https://HOST[:PORT][/PATH], or empty".to_owned(),
             SettingType::Name => "a name, or empty".to_owned(),
+            SettingType::Label => "1 to 63 letters, digits, `-` and `_`".to_owned(),
             SettingType::Names => format!("a list of at most {NAMES_MAX} strings"),
         }
     }
@@ -215,7 +225,9 @@ impl Setting {
     pub fn type_name(&self) -> &'static str {
         match self.kind {
             SettingType::Int(..) => "int",
-            SettingType::Word(_) | SettingType::Url | SettingType::Name => "str",
+            SettingType::Word(_) | SettingType::Url | SettingType::Name | SettingType::Label => {
+                "str"
+            }
             SettingType::Names => "list",
         }
     }
@@ -228,6 +240,10 @@ impl Setting {
             }
             SettingType::Word(words) => value.as_str().is_some_and(|word| words.contains(&word)),
             SettingType::Name => value.is_string(),
+            SettingType::Label => value.as_str().is_some_and(|label| {
+                (1..=63).contains(&label.len())
+                    && label.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it))
+            }),
             SettingType::Names => value
                 .as_array()
                 .is_some_and(|all| all.len() <= NAMES_MAX && all.iter().all(Value::is_string)),

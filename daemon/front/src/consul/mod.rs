@@ -19,7 +19,7 @@ use crate::service_trait::CallPolicy;
 use http::request::Parts;
 use http::{Method, StatusCode};
 use hyper::body::Incoming;
-use request::{DATACENTER, KeyName, Query};
+use request::{KeyName, Query};
 use serde_json::json;
 use tiebeam_proto::limits::APP_VALUE_BYTES_MAX;
 use tiebeam_proto::{ErrorCode, RpcError};
@@ -128,12 +128,13 @@ async fn serve(
     let query = Query::of(parts);
     query.move_token(parts);
     let context = log_in(connection, parts, policy).await?;
-    query.check_supported()?;
     let (route, service) = (&parts.uri.path()[PREFIX.len()..], &context.shared.service);
+    query.check_supported(|| service.datacenter())?;
     let Some(key) = route.strip_prefix("kv/").or((route == "kv").then_some("")) else {
         let answer = match (parts.method == Method::GET, route) {
             (true, "agent/self") => {
-                json!({"Config": {"NodeName": service.node_name(), "Datacenter": DATACENTER}})
+                let (node, datacenter) = (service.node_name(), service.datacenter());
+                json!({"Config": {"NodeName": node, "Datacenter": datacenter}})
             }
             (true, "status/peers") => json!(service.voter_addresses()),
             _ => return Err(unknown_route(parts)),

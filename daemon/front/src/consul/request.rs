@@ -8,7 +8,6 @@ use std::time::Duration;
 use tiebeam_proto::keys::KeyMatch;
 use tiebeam_proto::path::escape;
 
-pub(super) const DATACENTER: &str = "dc1";
 const WAIT_MAX: Duration = Duration::from_secs(300);
 
 /// A key or a prefix, without a leading slash.
@@ -121,13 +120,23 @@ impl Query {
         }
     }
 
-    pub fn check_supported(&self) -> Result<()> {
+    pub fn check_supported(&self, datacenter: impl FnOnce() -> String) -> Result<()> {
         if self.has("acquire") || self.has("release") {
             return Err(unsupported("locks"));
         }
-        for (name, only) in [("dc", DATACENTER), ("ns", "default"), ("partition", "default")] {
-            if self.text(name).is_some_and(|given| given != only) {
-                return Err(invalid(format!("`{name}` can only be {only}: leave it out")));
+        // With any name, `key@us1` and `key@eu1` in a template would silently be one value.
+        if let Some(given) = self.text("dc")
+            && let own = datacenter()
+            && !given.eq_ignore_ascii_case(&own)
+        {
+            return Err(invalid(format!(
+                "this datacenter is {own}, not {given}: leave `dc` out, or change the general \
+                 setting consul.datacenter"
+            )));
+        }
+        for name in ["ns", "partition"] {
+            if self.text(name).is_some_and(|given| given != "default") {
+                return Err(invalid(format!("`{name}` can only be default: leave it out")));
             }
         }
         Ok(())
