@@ -55,6 +55,8 @@ pub const VALUES_PATHS_MAX: usize = 256;
 pub const CHANGE_PATHS_MAX: usize = 128;
 /// Calls of `events` and `values` that watch paths on one node. They count for no other limit.
 pub const WATCHERS_MAX: usize = 5_000;
+/// Further watchers, for the users who have few.
+pub const WATCHERS_RESERVE: usize = 1_000;
 /// The maximum and the default timeout of `job_wait`, in seconds.
 pub const WAIT_SECONDS: (u64, u64) = (300, 30);
 /// Maximum length of a `request_id` in characters.

@@ -220,6 +220,7 @@ fn limits() -> BTreeMap<&'static str, String> {
         ("WAITING_PER_USER_MAX", limits::WAITING_PER_USER_MAX.to_string()),
         ("WAITING_PER_NODE_MAX", limits::WAITING_PER_NODE_MAX.to_string()),
         ("WATCHERS_MAX", limits::WATCHERS_MAX.to_string()),
+        ("WATCHERS_RESERVE", limits::WATCHERS_RESERVE.to_string()),
         ("VALUES_PATHS_MAX", limits::VALUES_PATHS_MAX.to_string()),
         ("CHANGE_PATHS_MAX", limits::CHANGE_PATHS_MAX.to_string()),
         ("WAIT_SECONDS", format!("{longest}, {default}")),

@@ -45,6 +45,7 @@ pub mod turn_calls;
 pub mod unrecorded_read_results;
 pub mod value_digests;
 pub mod waiting_call_limits;
+pub mod watcher_slots;
 
 use crate::auth::Authenticator;
 use crate::engine::cluster_yaml_revision::ClusterYamlRevisionWatch;

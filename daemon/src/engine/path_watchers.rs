@@ -5,30 +5,26 @@
 //! causes no gap. A watcher checks its own rights when it wakes.
 
 use super::Engine;
+use super::watcher_slots::WatcherSlots;
 use parking_lot::Mutex;
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 use tiebeam_core::apply_effects::{ClusterEvent, ClusterEventBody};
 use tiebeam_core::config::diff::changes_within;
 use tiebeam_core::config::keys::container;
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::keys::KeyMatch;
-use tiebeam_proto::limits::WATCHERS_MAX;
-use tiebeam_proto::{ErrorCode, RpcError};
-use tokio::sync::{Notify, Semaphore, SemaphorePermit, oneshot};
+use tokio::sync::{Notify, oneshot};
 
 type Cursor = (u64, u32);
 const PAGE_SIZE: usize = 256;
-/// A watcher that was refused calls again within this time.
-const REFUSAL_LASTS: Duration = Duration::from_secs(20);
 
+#[derive(Default)]
 pub struct PathWatchers {
     table: Mutex<Table>,
     has_sleepers: Notify,
-    slots: Semaphore,
-    refused: Mutex<Option<Instant>>,
+    pub slots: WatcherSlots,
 }
 
 #[derive(Default)]
@@ -60,45 +56,7 @@ struct Sleeper<'a> {
     woken: oneshot::Receiver<Cursor>,
 }
 
-impl Default for PathWatchers {
-    fn default() -> PathWatchers {
-        PathWatchers {
-            table: Mutex::default(),
-            has_sleepers: Notify::new(),
-            slots: Semaphore::new(WATCHERS_MAX),
-            refused: Mutex::default(),
-        }
-    }
-}
-
 impl PathWatchers {
-    /// Watchers have their own limit, so that they never make a short call fail.
-    ///
-    /// # Errors
-    /// `too_busy` at that limit.
-    pub fn admit(&self) -> Result<SemaphorePermit<'_>, RpcError> {
-        self.slots.try_acquire().map_err(|_| {
-            *self.refused.lock() = Some(Instant::now());
-            let text = format!("{WATCHERS_MAX} calls are watching paths on this node already");
-            RpcError::new(ErrorCode::TooBusy, text)
-                .hint("watch several paths with one call of `values`, or use another node")
-        })
-    }
-
-    pub fn refusal_problem(&self) -> Option<String> {
-        let is_recent = self.refused.lock().is_some_and(|at| at.elapsed() < REFUSAL_LASTS);
-        is_recent.then(|| {
-            format!(
-                "this node refuses watchers, because it has {WATCHERS_MAX}: give the servers the \
-                 addresses of all nodes, or add a learner"
-            )
-        })
-    }
-
-    pub fn count(&self) -> usize {
-        WATCHERS_MAX - self.slots.available_permits()
-    }
-
     /// Returns when an event after `cursor` may concern `path`, or somebody's rights have changed.
     /// The cursor advances even if the future is dropped.
     pub async fn changed(&self, engine: &Engine, path: &ConfigPath, cursor: &mut Cursor) {

@@ -63,6 +63,12 @@ def test_at_the_limit_only_calls_that_would_wait_are_refused(make_cluster):
         read = {"params": {"path": service.path}}
         assert extra.send("job_exec", "config_get", read).result()["result_output"] == 1
         assert extra.watch(0, known="").entry()["value"] == 1
+        with Service(cluster) as other:
+            other.set(1)
+            neighbour = other.connect().watch(**other.position("known"))
+            wait_asleep(cluster, WATCHERS_MAX + 1)
+            other.set(2)
+            assert neighbour.entry()["value"] == 2
 
 
 def test_unrelated_events_give_a_sleeper_no_gap(make_cluster):

@@ -200,7 +200,7 @@ pub fn local_problems(engine: &Engine) -> Vec<Problem> {
     }
     crash_problems(engine, &mut add);
     settings_problem(engine, &mut add);
-    if let Some(text) = engine.path_watchers.refusal_problem() {
+    if let Some(text) = engine.path_watchers.slots.refusal_problem() {
         add(Problem::new("watchers", text));
     }
     if engine.published.keeps_failing() {

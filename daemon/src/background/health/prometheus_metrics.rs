@@ -149,7 +149,7 @@ fn collect_gauges(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
             "Calls that wait for a job",
             count(engine.wait_limits.waiting_call_count()),
         ),
-        ("watchers", "Calls that watch a path", count(engine.path_watchers.count())),
+        ("watchers", "Calls that watch a path", count(engine.path_watchers.slots.count())),
         ("request_ids", "Idempotency keys kept", count(state.requests.len())),
         ("request_ids_dropped_early", "Keys dropped before 24 h", state.requests.dropped_early),
         ("uptime_seconds", "Seconds since the daemon started", engine.started.elapsed().as_secs()),

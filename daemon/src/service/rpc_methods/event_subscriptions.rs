@@ -263,7 +263,7 @@ async fn long_poll_events(
             continue;
         }
         if filter.path.is_some() && slot.is_none() && seconds > 0.0 {
-            slot = Some(engine.path_watchers.admit()?);
+            slot = Some(engine.path_watchers.slots.admit(user)?);
         }
         tokio::select! {
             _ = watcher.changed(&engine, &filter, &mut at) => {}

@@ -1,7 +1,7 @@
 //! The loop in which a call waits for a change of some paths. It confirms each State that it
 //! returns, and ends the wait when the node is cut off or the login is revoked.
 
-use super::{isolated_error, revocation};
+use super::{caller_name, isolated_error, revocation};
 use crate::background::isolation;
 use crate::engine::Engine;
 use crate::state::proposer::ProposeError;
@@ -108,7 +108,7 @@ pub(super) async fn wait_until<E: From<RpcError>, F: Future<Output = Result<bool
                 }
             }
             if slot.is_none() {
-                slot = Some(engine.path_watchers.admit()?);
+                slot = Some(engine.path_watchers.slots.admit(caller_name(call))?);
             }
             let mut cursors = vec![cursor; paths.len()];
             let mut changes = Vec::with_capacity(paths.len());
