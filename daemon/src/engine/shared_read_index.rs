@@ -1,14 +1,18 @@
 //! Lets the calls of a node share a read index, so that a change's watchers cost raft one request.
 
 use super::Engine;
+use crate::local::poll_timer::next_poll;
 use parking_lot::Mutex;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// Long polls end only at multiples of this time.
 const POLL_STEP: Duration = Duration::from_millis(250);
 const ALIGNED_POLL_MIN: Duration = Duration::from_secs(3);
+/// Without reads, a node would not know how old its State is when it loses the majority.
+const IDLE_ROUND: Duration = Duration::from_secs(10);
+const IDLE_POLL: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 pub struct SharedReadIndex {
@@ -20,6 +24,11 @@ pub struct SharedReadIndex {
 }
 
 impl SharedReadIndex {
+    /// The time since a majority has confirmed this node's State, if one has since the start.
+    pub fn age(&self) -> Option<Duration> {
+        self.confirmed.lock().map(|at| at.elapsed())
+    }
+
     /// Delays the end of a long poll a little, so that idle watchers share a round.
     pub fn align(&self, begun: Instant, until: Instant) -> Instant {
         if until < begun + ALIGNED_POLL_MIN {
@@ -46,14 +55,34 @@ impl Engine {
             return is_confirmed();
         }
         self.cluster.wait_for_election().await;
-        let begun = Instant::now();
-        let read =
-            tokio::time::timeout(2 * self.cluster.election_timeout(), self.linearizable_state());
-        if self.cluster.online_leader().is_some() && matches!(read.await, Ok(Ok(_))) {
-            *shared.confirmed.lock() = Some(begun);
+        if self.confirm_state().await {
             return true;
         }
         *failed = Some(Instant::now());
         false
     }
+
+    async fn confirm_state(&self) -> bool {
+        let begun = Instant::now();
+        let read =
+            tokio::time::timeout(2 * self.cluster.election_timeout(), self.linearizable_state());
+        let is_confirmed =
+            self.cluster.online_leader().is_some() && matches!(read.await, Ok(Ok(_)));
+        let mut confirmed = self.shared_read_index.confirmed.lock();
+        *confirmed = confirmed.max(is_confirmed.then_some(begun));
+        is_confirmed
+    }
+}
+
+/// Runs a round whenever no call has for a while. No call waits for it, or fails with it.
+pub async fn confirm_while_idle(engine: Arc<Engine>) {
+    let rounds = async {
+        loop {
+            if engine.shared_read_index.age().is_none_or(|age| age >= IDLE_ROUND) {
+                engine.confirm_state().await;
+            }
+            next_poll(IDLE_POLL).await;
+        }
+    };
+    engine.stop.run_until_cancelled(rounds).await;
 }

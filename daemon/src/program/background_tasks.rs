@@ -8,6 +8,7 @@ use crate::background::{
     history_retention, isolation, observed_event_sender, output_replication,
 };
 use crate::engine::Engine;
+use crate::engine::shared_read_index;
 use crate::pipeline::{command_agent, scheduler};
 use crate::state::raft_thread::RaftThreadMessage;
 use crate::state::task_supervisor;
@@ -50,6 +51,7 @@ pub fn spawn_background_loops(
         ("journal-cleanup", command_agent::prune_command_journals(engine.clone()).boxed()),
         ("membership", membership_loop::run_membership_loop(engine.clone(), raft.clone()).boxed()),
         ("isolation", isolation::monitor(engine.clone()).boxed()),
+        ("state-age", shared_read_index::confirm_while_idle(engine.clone()).boxed()),
         ("member-facts", membership_loop::poll_member_statuses(engine.clone()).boxed()),
         (
             "history-progress",

@@ -1,6 +1,7 @@
 """Each rule of the routes for keys, at a follower. In a row, `@` is the caller's own key."""
 
 import json
+import time
 
 import pytest
 import tiebeam
@@ -230,10 +231,12 @@ def test_a_node_without_a_majority_answers_only_stale_reads(make_cluster):
     shop, alone = Tenant(cluster, reveal=True), follower(cluster)
     mark(cluster, f"{shop.path}/pw")
     cluster.client.config_set(shop.path, {"port": "80", "pw": (password := new_password())})
-    assert shop.at(alone).get("@/port?stale").headers["X-Consul-KnownLeader"] == "true"
+    asked, fresh = time.monotonic(), shop.at(alone).get("@/port?stale").headers
+    assert (fresh["X-Consul-KnownLeader"], fresh["X-Consul-LastContact"]) == ("true", "0")
     for node in cluster.nodes:
         if node is not alone:
             node.kill9()
+    killed = time.monotonic()
     alone.wait_no_master()
     check(
         shop := shop.at(alone),
@@ -244,7 +247,9 @@ def test_a_node_without_a_majority_answers_only_stale_reads(make_cluster):
         ("GET @/port?stale", [["@/port", "80"]]),
         ("GET @/absent?stale", None),
     )
-    assert shop.get("@/port?stale").headers["X-Consul-KnownLeader"] == "false"
+    least_s, stale = time.monotonic() - killed, shop.get("@/port?stale").headers
+    assert stale["X-Consul-KnownLeader"] == "false"
+    assert least_s <= int(stale["X-Consul-LastContact"]) / 1000 <= time.monotonic() - asked
     secret = shop.get("@/pw?raw&stale")
     assert secret.status in (403, 500) and password not in secret.text
 

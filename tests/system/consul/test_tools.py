@@ -1,4 +1,4 @@
-"""Traefik, OpenTofu and npm's `consul`, with nothing changed but address, CA and token."""
+"""Real programs, with nothing changed but address, CA and token."""
 
 import contextlib
 import http.client
@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from consul.agents import Tenant, real_consul
+from consul.agents import Tenant, follower, real_consul
 from lab.cluster import PATIENCE, QUICK_ELECTIONS, need, own_address, wait_for
 from lab.folders import CHECKOUT
 from lab.neighbour import prepared, printed_by, serving
@@ -104,6 +104,51 @@ def test_traefik_follows_a_change_and_its_undo_while_masters_die(tools, make_clu
         wait_for_redirect("/red")
         own.start()
         wait_for_redirect("/blue")
+
+
+@contextlib.contextmanager
+def consul_template(tools, agent, folder):
+    """Renders `@/db/host` into the file `host`, and yields its log. Vault Agent contains it."""
+    vault, place = tools / "env/bin/vault", (own_address(), 8200)
+    variables = agent.environment() | {"HOME": str(folder)}
+    (folder / "token").write_text("root")
+    settings = {
+        "vault": {"address": "http://{}:{}".format(*place)},
+        "auto_auth": {"method": [{"type": "token_file", "config": {"token_file_path": "token"}}]},
+        "listener": [{"tcp": {"address": f"{place[0]}:8100", "tls_disable": True}}],
+        "template": [{"contents": f'{{{{ key "{agent.root}/db/host" }}}}', "destination": "host"}],
+    }
+    (folder / "agent.json").write_text(json.dumps(settings))
+    server = [vault, "server", "-dev", "-dev-root-token-id=root", "-dev-no-store-token"]
+    server.append("-dev-listen-address={}:{}".format(*place))
+    client, log = [vault, "agent", "-config=agent.json"], folder / f"{agent.host}.log"
+    with (
+        serving(server, folder / "vault.log", place, env=variables),
+        serving(client, log, (place[0], 8100), env=variables),
+    ):
+        yield log
+
+
+def test_consul_template_takes_no_old_value_from_a_lone_node(tools, make_cluster, tmp_path):
+    cluster = make_cluster(3, settings=QUICK_ELECTIONS)
+    shop, late, file = Tenant(cluster), follower(cluster), tmp_path / "host"
+    shop.put("@/db/host", "db-old")
+    with consul_template(tools, shop.at(cluster.master()), tmp_path):
+        wait_for("the old value", lambda: file.exists() and file.read_text() == "db-old")
+        late.stop()
+        cluster.client.config_set(f"{shop.path}/db/host", "db-new")
+        wait_for("the new value", lambda: file.read_text() == "db-new")
+    for node in cluster.nodes:
+        if node is not late:
+            node.kill9()
+    late.start(wait=False)
+    wait_for("the node listens", lambda: late.status("/health/live") == 200)
+    assert shop.at(late).get("@/db/host?raw&stale").text == "db-old"
+    with consul_template(tools, shop.at(late), tmp_path) as log:
+        wait_for(
+            "a verdict", lambda: "code: 500" in log.read_text() or file.read_text() != "db-new"
+        )
+    assert file.read_text() == "db-new"
 
 
 def opentofu(tools, agent, folder):

@@ -11,6 +11,9 @@ use serde::Serialize;
 use std::time::Duration;
 use tiebeam_proto::keys::KeyMatch;
 
+/// A century. Go's durations overflow at 292 years.
+const AGE_MAX: Duration = Duration::from_hours(100 * 365 * 24);
+
 /// A read of keys.
 pub struct KeyQuery {
     /// The path that the caller has spelt, not yet checked.
@@ -27,7 +30,8 @@ pub struct KeyQuery {
 /// The keys of one revision, sorted by their names.
 pub struct KeyListing {
     pub index: u64,
-    pub is_stale: bool,
+    /// For a stale answer, the time since a majority has confirmed it.
+    pub age: Option<Duration>,
     pub keys: Vec<Key>,
 }
 
@@ -110,10 +114,12 @@ pub(super) async fn get(
         _ => json(&Vec::from_iter(read.keys.iter().map(entry))),
     };
     context.charge_response_memory(answer.body_mut());
-    let has_leader = if read.is_stale { "false" } else { "true" };
+    let has_leader = if read.age.is_some() { "false" } else { "true" };
+    // This header is the only guard of consul-template against an old value.
+    let age_ms = read.age.unwrap_or_default().min(AGE_MAX).as_millis() as u64;
     let headers = answer.headers_mut();
     headers.insert("x-consul-index", read.index.into());
     headers.insert("x-consul-knownleader", HeaderValue::from_static(has_leader));
-    headers.insert("x-consul-lastcontact", HeaderValue::from_static("0"));
+    headers.insert("x-consul-lastcontact", age_ms.into());
     Ok(answer)
 }

@@ -111,5 +111,6 @@ pub async fn read_keys(
     };
     let reading = check_ending(&interest, wait_until(&interest, consistency, until, is_due).await)?;
     let keys = read.list(&reading).await?;
-    Ok(KeyListing { index: read.index(&reading.state), is_stale: reading.is_stale, keys })
+    let age = reading.is_stale.then(|| engine.shared_read_index.age().unwrap_or(Duration::MAX));
+    Ok(KeyListing { index: read.index(&reading.state), age, keys })
 }
