@@ -106,9 +106,17 @@ const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset
 
 /// Builds a response with the given body and `Cache-Control: no-store`.
 pub fn with_body(status: StatusCode, content_type: &'static str, bytes: Vec<u8>) -> HttpResponse {
+    with_shared_body(status, content_type, bytes.into())
+}
+
+/// As [`with_body`], for bytes that other responses have too.
+pub fn with_shared_body(
+    status: StatusCode,
+    content_type: &'static str,
+    bytes: Bytes,
+) -> HttpResponse {
     let length = bytes.len();
-    let body =
-        HttpResponseBody { buffered: (length > 0).then(|| Bytes::from(bytes)), stream: None };
+    let body = HttpResponseBody { buffered: (length > 0).then_some(bytes), stream: None };
     let mut answer = Response::new(body);
     *answer.status_mut() = status;
     let headers = answer.headers_mut();

@@ -54,6 +54,7 @@ pub use framework::error::JobError;
 pub use framework::execution::run_job_and_build_commit_plan;
 pub use history::{reader, uses};
 pub use shared::closest_permit::denial_hint;
+pub use shared::config_path_permits::paths_of_read_permits;
 pub use shared::old_secrets::{Redactor, has_withheld_part};
 pub use shared::teams::team_of;
 pub use shared::token_rule::job_creates_credentials;

@@ -30,11 +30,12 @@ pub fn first_denial<'a>(
     state: &State,
     user: &str,
     paths: impl IntoIterator<Item = &'a ConfigPath>,
+    reveal: bool,
 ) -> Option<(&'a ConfigPath, RpcError)> {
     let mut readable: &[String] = &[];
     for path in paths {
         if !readable.iter().any(|own| covers(own, path.as_str())) {
-            match authorize(engine, state, user, path, false) {
+            match authorize(engine, state, user, path, reveal) {
                 Ok(permit) => readable = permit.map_or(&[], |permit| &permit.paths),
                 Err(error) => return Some((path, error)),
             }

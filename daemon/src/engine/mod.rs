@@ -19,6 +19,7 @@ pub mod event_subscriptions;
 pub mod events;
 pub(crate) mod gauges;
 pub mod history_scan_permits;
+pub mod key_listings;
 pub mod ldap_lookup;
 pub mod login_validity;
 pub mod old_members;

@@ -1,6 +1,7 @@
 //! The digests and the JSON of watched values at one revision, so that many watchers of a path hash
 //! and encode it once.
 
+use super::key_listings::{Listing, ListingId};
 use super::secret_reads::Revealed;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -20,7 +21,20 @@ pub struct ValueDigests(Mutex<Cache>);
 struct Cache {
     revision: u64,
     by_form: [BTreeMap<ConfigPath, Option<Arc<Encoded>>>; 2],
+    listings: BTreeMap<ListingId, Arc<Listing>>,
     json_bytes: usize,
+}
+
+impl Cache {
+    fn make_room(&mut self, revision: u64) {
+        let counts = self.by_form.iter().map(BTreeMap::len).chain([self.listings.len()]);
+        if self.revision != revision
+            || counts.max() >= Some(WATCHERS_MAX)
+            || self.json_bytes > JSON_BYTES_MAX
+        {
+            *self = Cache { revision, ..Cache::default() };
+        }
+    }
 }
 
 pub struct Encoded {
@@ -66,15 +80,29 @@ impl ValueDigests {
         let is_public = !tiebeam_jobs::has_withheld_part(&state.config, path, &value);
         let found = is_public.then(|| Arc::new(form.encode(Some(&value))));
         let cache = &mut *self.0.lock();
-        if cache.revision != state.revision
-            || cache.by_form[form as usize].len() >= WATCHERS_MAX
-            || cache.json_bytes > JSON_BYTES_MAX
-        {
-            *cache = Cache { revision: state.revision, ..Cache::default() };
-        }
+        cache.make_room(state.revision);
         cache.json_bytes +=
             found.iter().flat_map(|it| &it.json).map(|it| it.get().len()).sum::<usize>();
         cache.by_form[form as usize].insert(path.clone(), found.clone());
         found
+    }
+
+    pub(super) fn listing<E>(
+        &self,
+        state: &State,
+        id: ListingId,
+        build: impl FnOnce() -> Result<Listing, E>,
+    ) -> Result<Arc<Listing>, E> {
+        if let Cache { revision, listings, .. } = &*self.0.lock()
+            && *revision == state.revision
+            && let Some(found) = listings.get(&id)
+        {
+            return Ok(found.clone());
+        }
+        let built = Arc::new(build()?);
+        let cache = &mut *self.0.lock();
+        cache.make_room(state.revision);
+        cache.json_bytes += built.bytes;
+        Ok(cache.listings.entry(id).or_insert(built).clone())
     }
 }

@@ -2,6 +2,7 @@
 
 use super::principals::{AccessLevel, PrincipalFixture};
 use serde_json::json;
+use std::collections::BTreeSet;
 use tiebeam_tests::{Options, TestNode};
 
 /// A method, a path, who is admitted, and the status that they get. All others get 403.
@@ -39,6 +40,7 @@ fn assert_access(crowd: &PrincipalFixture) {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert_listings(crowd);
 }
 
 #[test]
@@ -49,4 +51,40 @@ fn consul_routes_enforce_access_for_every_principal() {
 #[test]
 fn a_follower_enforces_the_same_access() {
     assert_access(&PrincipalFixture::via_follower());
+}
+
+/// Gives each user a permit for `app/shop/web`, so that the root lists its key.
+fn assert_listings(crowd: &PrincipalFixture) {
+    let tree = json!({"shop": {"web": {"port": 80}, "web,bank": {"rate": 1}}, "bank": {"rate": 2}});
+    crowd.node.output("config_set", json!({"path": "app", "value": tree}));
+    let holders =
+        crowd.people.iter().filter(|it| it.rank.is_authenticated() && !it.rank.is_admin());
+    for user in BTreeSet::from_iter(holders.map(|it| it.user)) {
+        let permit = json!({"to": user, "may": ["config_get"], "paths": ["app/shop/web"]});
+        crowd.node.output("permit_issue", permit);
+    }
+    for person in &crowd.people {
+        for (path, of_holder, of_admin) in [
+            ("?recurse", 200, 200),
+            ("?keys", 200, 200),
+            ("sh?recurse", 200, 200),
+            ("shop/?keys&separator=/", 200, 200),
+            ("shop/web,default/?recurse", 404, 404),
+            ("shop/web,bank/?recurse", 403, 200),
+            ("shop/absent/?recurse", 403, 404),
+            ("bank/?keys", 403, 200),
+        ] {
+            let mut wire = person.connect().expect("a connection");
+            let reply = wire.request("GET", &format!("/v1/kv/{path}"), &person.login, &[], b"");
+            let reply = reply.expect("an answer");
+            let status = match person.rank {
+                rank if rank.is_admin() => of_admin,
+                rank if rank.is_authenticated() => of_holder,
+                _ => 403,
+            };
+            let shows_bank = reply.status == 200 && reply.text().contains("bank");
+            let expected = (status, status == 200 && person.rank.is_admin());
+            assert_eq!((reply.status, shows_bank), expected, "{} {path}", person.title);
+        }
+    }
 }

@@ -266,13 +266,62 @@ def test_each_call_needs_its_right_to_each_path(cluster, admin, shop):
         narrow,
         ("GET @/a?recurse", [["@/a/key", "1"]]),
         ("GET @/a?keys&separator=/", ["@/a/"]),
-        *((f"GET {it}", 403) for it in ("@/ab/key", "@/absent", "@/?keys", "?recurse")),
+        *((f"GET {it}", 403) for it in ("@/ab/key", "@/absent", "@/ab/?keys", "@/b?recurse")),
         ("DELETE @/a?recurse", 403),
         ("GET @/a/key?raw", "1"),
         ("DELETE @/a/?recurse", True),
     )
     assert shop.pairs() == {f"{shop.root}/ab/key": "2"}
     check(reader, ("PUT @/ab/key?cas=0 1", 403), ("PUT @/dir/", 403))
+
+
+def two_teams(cluster, shop):
+    """A reader of `config/shop`, `config/application` and `shop/port`, beside a bank's keys."""
+    mark(cluster, f"{shop.path}/config/bank/pw")
+    config = {"shop": {"a": "1"}, "application": {"b": "2"}, "bank": {"pw": new_password()}}
+    config["shop,bank"] = {"c": "3"}
+    cluster.client.config_set(shop.path, {"config": config, "shop": {"port": "80", "rate": "4"}})
+    paths = [f"{shop.path}/{it}" for it in ("config/shop", "config/application", "shop/port")]
+    reader = Tenant(cluster, paths=paths, may=["config_get"])
+    reader.root = shop.root
+    return reader
+
+
+def test_a_listing_above_permits_has_only_their_keys(cluster, shop):
+    reader = two_teams(cluster, shop)
+    own = [["@/config/application/b", "2"], ["@/config/shop/a", "1"], ["@/shop/port", "80"]]
+    assert len(shop.get("@/?keys").json()) == 6
+    check(
+        reader,
+        *((f"GET {it}?recurse", own) for it in ("", "@", "@/")),
+        ("GET @/con?recurse", own[:2]),
+        ("GET @/config/shop?recurse", own[1:2]),
+        ("GET @/config/?keys&separator=/", ["@/config/application/", "@/config/shop/"]),
+        ("GET @/shop/?keys", ["@/shop/port"]),
+        ("GET @/config/shop,default/?recurse", None),
+        ("GET @/config/shop-env:?keys&separator=/", None),
+        *((f"GET @/config/{it}?recurse", 403) for it in ("shop,bank/", "shop,", "bank/", "web/")),
+        *((f"GET @/config/{it}", 403) for it in ("shop,default", "shop,default/below/?keys")),
+    )
+    assert json.loads(reader.consul("kv export"))[0]["key"] == f"{shop.root}/config/application/b"
+    assert reader.consul("kv get -keys") == f"{shop.root}/\n"
+
+
+def test_only_own_changes_end_a_watch_of_the_root(cluster, admin, shop):
+    reader = two_teams(cluster, shop)
+    index = reader.get("?recurse").index
+    shop.put("@/shop/rate", "5")
+    root = reader.send("GET", f"?recurse&index={index}&{WAIT}")
+    beside = "@/config/shop,default/?recurse"
+    empty = reader.send("GET", f"{beside}&index={reader.get(beside).index}&{WAIT}")
+    wait_for_watchers(cluster, 2)
+    shop.put("@/config/bank/rate", "6")
+    assert reader.get("?recurse").index == index
+    deleted = admin.config_delete(f"{shop.path}/shop/port").revision
+    answer = root.answer()
+    assert (answer.index, len(answer.pairs())) == (deleted, 2)
+    shop.put("@/config/shop,default/a", "7")
+    assert empty.answer().status == 403
 
 
 def test_a_waiting_query_ends_with_its_right(cluster, shop):
@@ -314,6 +363,8 @@ def test_a_read_with_a_secret_is_clear_or_refused(cluster, admin, shop):
     check(shop, ("GET @?keys", ["@/db/host", "@/db/pw"]), ("GET @/db/host?raw", "db1"))
     (trusted := Tenant(cluster, paths=[shop.path], reveal=True)).root = shop.root
     check(trusted, ("GET @/db/?recurse", [["@/db/host", "db1"], ["@/db/pw", password]]))
+    # The node now has this listing in memory, with the secret.
+    assert password not in refusal(shop, "GET @/db/?recurse", 403)
     assert not [file for node in cluster.nodes for file in files_with(node, password)]
 
 

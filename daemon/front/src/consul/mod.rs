@@ -7,7 +7,7 @@ mod reads;
 mod request;
 mod writes;
 
-pub use reads::{Key, KeyListing, KeyQuery};
+pub use reads::{Key, KeyListing, KeyQuery, Keys};
 
 use crate::api_v1;
 use crate::http_connection::AcceptedHttpConnection;

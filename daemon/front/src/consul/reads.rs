@@ -6,8 +6,10 @@ use crate::http_response::{self, HttpResponse, JSON};
 use crate::rpc::dispatch::DispatchContext;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use http::{HeaderValue, StatusCode};
 use serde::Serialize;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tiebeam_proto::keys::KeyMatch;
 
@@ -27,12 +29,30 @@ pub struct KeyQuery {
     pub allows_stale: bool,
 }
 
-/// The keys of one revision, sorted by their names.
+/// The answer to a read.
 pub struct KeyListing {
     pub index: u64,
     /// For a stale answer, the time since a majority has confirmed it.
     pub age: Option<Duration>,
-    pub keys: Vec<Key>,
+    pub keys: Arc<Keys>,
+}
+
+/// The keys of one revision, which many answers may share.
+pub struct Keys {
+    sorted: Vec<Key>,
+    entries_json: OnceLock<Bytes>,
+}
+
+impl Keys {
+    pub fn new(mut keys: Vec<Key>) -> Keys {
+        keys.sort_by(|a, b| a.name.cmp(&b.name));
+        Keys { sorted: keys, entries_json: OnceLock::new() }
+    }
+
+    fn entries_json(&self) -> Bytes {
+        let encode = || encode(&Vec::from_iter(self.sorted.iter().map(entry)));
+        self.entries_json.get_or_init(encode).clone()
+    }
 }
 
 /// A leaf below `app`. Its text may be a secret.
@@ -76,8 +96,12 @@ fn names<'a>(keys: &'a [Key], prefix: &str, separator: Option<&str>) -> Vec<&'a 
     names
 }
 
-fn json(value: &impl Serialize) -> HttpResponse {
-    http_response::with_body(StatusCode::OK, JSON, serde_json::to_vec(value).unwrap_or_default())
+fn encode(value: &impl Serialize) -> Bytes {
+    serde_json::to_vec(value).unwrap_or_default().into()
+}
+
+fn json(body: Bytes) -> HttpResponse {
+    http_response::with_shared_body(StatusCode::OK, JSON, body)
 }
 
 pub(super) async fn get(
@@ -103,15 +127,15 @@ pub(super) async fn get(
     let read = context.shared.service.read_keys(context.call_context(), asked).await?;
     // Consul still takes this old spelling.
     let separator = query.text("separator").or(query.text("seperator"));
-    let mut answer = match read.keys.first().filter(|_| !is_folder_key) {
+    let mut answer = match read.keys.sorted.first().filter(|_| !is_folder_key) {
         None if !(has_names && key.0.is_empty()) => {
             http_response::text_without_newline(StatusCode::NOT_FOUND, "")
         }
         Some(only) if is_one && query.has("raw") => {
             http_response::text_without_newline(StatusCode::OK, &only.text)
         }
-        _ if has_names => json(&names(&read.keys, &key.0, separator)),
-        _ => json(&Vec::from_iter(read.keys.iter().map(entry))),
+        _ if has_names => json(encode(&names(&read.keys.sorted, &key.0, separator))),
+        _ => json(read.keys.entries_json()),
     };
     context.charge_response_memory(answer.body_mut());
     let has_leader = if read.age.is_some() { "false" } else { "true" };

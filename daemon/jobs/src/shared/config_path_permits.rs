@@ -209,6 +209,12 @@ pub(crate) fn permitted_paths(run: &Run, job: &str) -> Option<BTreeSet<ConfigPat
     Some(without_descendants(&paths))
 }
 
+/// The outermost paths that the caller's permits let them read.
+pub fn paths_of_read_permits(state: &State, caller: Caller<'_>) -> BTreeSet<ConfigPath> {
+    let permits = caller_permits_for_job("config_get", state, caller);
+    without_descendants(&permits.flat_map(|(_, permit)| paths_of_permit(permit)).collect())
+}
+
 /// The paths whose secrets the caller may read in clear, as an administrator or through a permit
 /// with `reveal`.
 pub(crate) fn revealable_paths(run: &Run) -> BTreeSet<ConfigPath> {

@@ -136,7 +136,7 @@ fn is_reverted_by(engine: &Engine, state: &State, change: &UnconfirmedChange, by
     };
     paths.iter().any(|path| by.reads(path))
         && !change.old_values_contain_secrets()
-        && first_denial(engine, state, &by.watcher.user, &paths).is_none()
+        && first_denial(engine, state, &by.watcher.user, &paths, false).is_none()
         && !has_worked()
 }
 

@@ -1,93 +1,117 @@
-//! The read behind Consul's API: the leaves that match, with their indexes, from one State.
+//! The read behind Consul's API: the leaves that match and are the caller's, from one State.
 
 use super::value_watch::{Consistency, Interest, Reading, wait_until};
-use super::watch_rights::{check_ending, check_paths};
+use super::watch_rights::{Refusal, check_ending, check_paths};
 use super::{caller_name, secret_reveal};
 use crate::engine::Engine;
-use crate::engine::config_read_permission::authorize;
-use crate::engine::secret_reads::open_secret;
-use serde_json::Value;
+use crate::engine::config_read_permission::{authorize, first_denial};
+use crate::engine::key_listings::{self, Listing};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tiebeam_core::config::keys::{self, Subtree, index_of};
+use tiebeam_core::job::declaration::Caller;
 use tiebeam_core::{ConfigPath, State};
-use tiebeam_proto::{RpcError, canonical};
-use tiebeamd_front::consul::{Key, KeyListing, KeyQuery};
+use tiebeam_proto::RpcError;
+use tiebeam_proto::keys::KeyMatch;
+use tiebeamd_front::consul::{KeyListing, KeyQuery};
 use tiebeamd_front::service_trait::RpcCallContext;
 use tokio::time::Instant;
 
+/// The keys that a caller gets.
+#[derive(PartialEq)]
+struct Scope {
+    paths: Vec<ConfigPath>,
+    /// `None` stands for all keys at or below the paths.
+    rule: Option<KeyMatch>,
+}
+
+impl Scope {
+    fn matches(&self, state: &State) -> Vec<Subtree> {
+        let of_path = |path: &ConfigPath| match self.rule {
+            Some(rule) => keys::matching(&state.config, path, rule),
+            None => Vec::from_iter(state.config.get(path).map(|it| (path.clone(), it.clone()))),
+        };
+        self.paths.iter().flat_map(of_path).collect()
+    }
+
+    /// A delete raises this index too, so no tombstones are needed.
+    fn index(&self, state: &State) -> u64 {
+        let rule = self.rule.unwrap_or(KeyMatch::Below);
+        let revision = |path| state.config.revision_at_or_above(&keys::container(path, rule));
+        index_of(state, self.paths.iter().map(revision).max().unwrap_or(0))
+    }
+}
+
 struct KeyRead<'a> {
-    engine: &'a Arc<Engine>,
-    call: &'a RpcCallContext,
-    query: &'a KeyQuery,
-    path: ConfigPath,
+    /// The path that the caller has spelt.
+    asked: Interest<'a>,
+    index: Option<u64>,
     /// The matches when the call began to sleep.
     known: OnceLock<Vec<Subtree>>,
 }
 
 impl KeyRead<'_> {
-    /// A delete raises this index too, so no tombstones are needed.
-    fn index(&self, state: &State) -> u64 {
-        let container = keys::container(&self.path, self.query.rule);
-        index_of(state, state.config.revision_at_or_above(&container))
-    }
-
-    /// Leaves out the neighbours that the caller may not read.
-    fn matches(&self, state: &State) -> Vec<Subtree> {
-        let mut all = keys::matching(&state.config, &self.path, self.query.rule);
-        let user = caller_name(self.call);
-        all.retain(|(at, _)| {
-            *at == self.path || authorize(self.engine, state, user, at, false).is_ok()
-        });
-        all
-    }
-
-    fn is_due(&self, state: &State) -> bool {
-        let Some(index) = self.query.index else { return true };
-        let is_current = || (self.index(state)..=index_of(state, state.revision)).contains(&index);
-        if self.known.get().is_none() && !is_current() {
-            return true;
+    /// A listing shows the permitted paths that match it. Without one it is refused, because a 404
+    /// would start a service with a forgotten permit without its values.
+    fn scope(&self, state: &State) -> Result<Scope, Refusal> {
+        let Interest { engine, call, paths, rule } = self.asked;
+        let (path, user) = (&paths[0], caller_name(call));
+        let whole = Scope { paths: paths.to_vec(), rule: Some(rule) };
+        if rule != KeyMatch::Key {
+            if authorize(engine, state, user, &keys::container(path, rule), false).is_ok() {
+                return Ok(whole);
+            }
+            let caller = Caller { user, now: engine.now_for_expiry() };
+            let permitted = tiebeam_jobs::paths_of_read_permits(state, caller);
+            let is_within = |own: &&ConfigPath| match rule {
+                KeyMatch::Prefix => own.as_str().starts_with(path.as_str()),
+                _ => path.covers(own),
+            };
+            let parts = Vec::from_iter(permitted.iter().filter(is_within).cloned());
+            if !parts.is_empty() {
+                check_paths(&Interest { paths: &parts, ..self.asked }, state)?;
+                return Ok(Scope { paths: parts, rule: None });
+            }
+            // Spring asks for `shop,default/` beside `shop/`, and fails on a refusal.
+            let is_extended = |own: &ConfigPath| {
+                own.depth() == path.depth() && path.as_str().starts_with(own.as_str())
+            };
+            let is_empty = || !whole.matches(state).iter().any(|(_, node)| keys::has_leaf(node));
+            if permitted.iter().any(is_extended) && is_empty() {
+                return Ok(whole);
+            }
         }
-        let matches = self.matches(state);
-        *self.known.get_or_init(|| matches.clone()) != matches
+        check_paths(&self.asked, state)?;
+        // The right to a path is none to its neighbours.
+        Ok(Scope { rule: whole.rule.filter(|it| *it != KeyMatch::Prefix), ..whole })
+    }
+
+    /// `watched` is the scope whose changes wake the call.
+    fn is_due(&self, state: &State, watched: Option<&Scope>) -> Result<bool, Refusal> {
+        let scope = self.scope(state)?;
+        let Some(index) = self.index.filter(|_| watched == Some(&scope)) else { return Ok(true) };
+        let is_current = || (scope.index(state)..=index_of(state, state.revision)).contains(&index);
+        if self.known.get().is_none() && !is_current() {
+            return Ok(true);
+        }
+        let matches = scope.matches(state);
+        Ok(*self.known.get_or_init(|| matches.clone()) != matches)
     }
 
     /// A hash or a gap would start a service with a wrong password, so the whole read fails.
-    fn check_reveal(&self, reading: &Reading, at: &ConfigPath) -> Result<(), RpcError> {
-        secret_reveal::check_right(self.engine, self.call, &reading.state, at)?;
+    async fn reveal(&self, reading: &Reading, listing: &Listing) -> Result<(), RpcError> {
+        let Interest { engine, call, paths, .. } = self.asked;
+        let state = &*reading.state;
+        let mut secrets = listing.secrets.iter();
+        while let Some((at, _)) = first_denial(engine, state, caller_name(call), &mut secrets, true)
+        {
+            secret_reveal::check_right(engine, call, state, at)?;
+        }
         if reading.is_stale {
             return Err(RpcError::stale_secret());
         }
+        secret_reveal::record_read(engine, call, &paths[0], &listing.version).await;
         Ok(())
-    }
-
-    async fn list(&self, reading: &Reading) -> Result<Vec<Key>, RpcError> {
-        let state = &*reading.state;
-        let (mut leaves, mut hashes, mut listed) = (Vec::new(), Vec::new(), Vec::new());
-        self.matches(state).into_iter().for_each(|it| keys::collect_leaves(it, &mut leaves));
-        for (at, node) in leaves {
-            let mut value =
-                if self.query.needs_values { node.to_redacted_value() } else { Value::Null };
-            if self.query.needs_values
-                && (node.is_sealed() || tiebeam_jobs::has_withheld_part(&state.config, &at, &value))
-            {
-                self.check_reveal(reading, &at)?;
-                hashes.push(std::mem::replace(&mut value, open_secret(self.engine, state, &at)?));
-            }
-            let text = match value {
-                Value::String(text) => text,
-                Value::Null => String::new(),
-                typed => typed.to_string(),
-            };
-            let name = Vec::from_iter(at.segments().skip(1)).join("/");
-            listed.push(Key { name, index: index_of(state, node.revision()), text });
-        }
-        if !hashes.is_empty() {
-            let version = canonical::digest(&hashes.into());
-            secret_reveal::record_read(self.engine, self.call, &self.path, &version).await;
-        }
-        listed.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(listed)
     }
 }
 
@@ -100,17 +124,32 @@ pub async fn read_keys(
 ) -> Result<KeyListing, RpcError> {
     let path = ConfigPath::parse(&query.path)
         .map_err(|why| RpcError::invalid("key", format!("this is no key: {why}")))?;
-    let read =
-        KeyRead { engine: &engine, call: &call, query: &query, path, known: OnceLock::new() };
-    let paths = std::slice::from_ref(&read.path);
-    let interest = Interest { engine: &engine, call: &call, paths, rule: query.rule };
+    let asked = Interest { engine: &engine, call: &call, paths: &[path], rule: query.rule };
+    let read = KeyRead { asked, index: query.index, known: OnceLock::new() };
+    let watched = query.index.and_then(|_| read.scope(&engine.applied.state()).ok());
+    let interest = watched.as_ref().map_or(asked, |Scope { paths, rule }| Interest {
+        paths,
+        rule: rule.unwrap_or(KeyMatch::Below),
+        ..asked
+    });
     let consistency = Consistency::on_any_node(&engine, query.allows_stale);
     let until = Instant::now() + if query.index.is_some() { query.wait } else { Duration::ZERO };
     let is_due = |state: Arc<State>| {
-        std::future::ready(check_paths(&interest, &state).map(|()| read.is_due(&state)))
+        let is_sleeper = query.index.is_some();
+        std::future::ready(if is_sleeper {
+            read.is_due(&state, watched.as_ref())
+        } else {
+            Ok(true)
+        })
     };
-    let reading = check_ending(&interest, wait_until(&interest, consistency, until, is_due).await)?;
-    let keys = read.list(&reading).await?;
+    let ending = wait_until(&interest, consistency, until, is_due).await;
+    let scoped = |reading: Reading| Ok((read.scope(&reading.state)?, reading));
+    let (scope, reading) = check_ending(&asked, ending.and_then(|it| it.map(scoped).transpose()))?;
+    let state = &*reading.state;
+    let listing = key_listings::list(&engine, state, scope.matches(state), query.needs_values)?;
+    if !listing.secrets.is_empty() {
+        read.reveal(&reading, &listing).await?;
+    }
     let age = reading.is_stale.then(|| engine.shared_read_index.age().unwrap_or(Duration::MAX));
-    Ok(KeyListing { index: read.index(&reading.state), age, keys })
+    Ok(KeyListing { index: scope.index(state), age, keys: listing.keys.clone() })
 }

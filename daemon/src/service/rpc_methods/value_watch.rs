@@ -32,6 +32,7 @@ impl Consistency {
 }
 
 /// A call, and the changes that wake it.
+#[derive(Clone, Copy)]
 pub(super) struct Interest<'a> {
     pub engine: &'a Arc<Engine>,
     pub call: &'a RpcCallContext,

@@ -1,7 +1,7 @@
 //! The rights of a call that watches paths on any node.
 
 use super::caller_name;
-use super::value_watch::{Interest, Reading};
+use super::value_watch::Interest;
 use crate::auth::AccessDetails;
 use crate::engine::config_read_permission::first_denial;
 use crate::engine::login_validity;
@@ -23,17 +23,17 @@ impl From<RpcError> for Refusal {
 }
 
 pub(super) fn check_paths(interest: &Interest<'_>, state: &State) -> Result<(), Refusal> {
-    match first_denial(interest.engine, state, caller_name(interest.call), interest.paths) {
+    match first_denial(interest.engine, state, caller_name(interest.call), interest.paths, false) {
         Some((path, error)) => Err(Refusal { denied: Some(path.clone()), ..error.into() }),
         None => Ok(()),
     }
 }
 
 /// Records a denial. Also fails if the wait has ended because the login has, or the node stops.
-pub(super) fn check_ending(
+pub(super) fn check_ending<T>(
     Interest { engine, call, .. }: &Interest<'_>,
-    ending: Result<Option<Reading>, Refusal>,
-) -> Result<Reading, RpcError> {
+    ending: Result<Option<T>, Refusal>,
+) -> Result<T, RpcError> {
     let reading = ending.map_err(|Refusal { error, denied }| {
         let Some(path) = denied else { return *error };
         let details = AccessDetails { path: Some(path.as_str()), ..AccessDetails::of_call(call) };
