@@ -2,15 +2,18 @@
 
 import base64
 import json
+import os
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
-from consul.agents import Tenant, consul_program
-from lab.cluster import wait_for
+from consul.agents import Tenant, consul_program, follower
+from lab.cluster import program, wait_for
+from lab.folders import CHECKOUT
 from lab.neighbour import prepared, printed_by
 from lab.records import wait_for_record
 from values.vault import mark, new_password
@@ -41,6 +44,21 @@ def test_consul_prints_a_secret_only_with_reveal(cluster, admin, shop):
         assert "403" in refusal and password not in refusal and "sha256" not in refusal
     trusted = Tenant(cluster, paths=[shop.path], reveal=True)
     assert trusted.consul(f"kv get {shop.root}/pw") == f"{password}\n"
+
+
+def test_the_first_example_of_the_manual_works_as_typed(cluster, tmp_path):
+    blocks = re.findall(
+        r"```text\n(.*?)```", (CHECKOUT / "daemon/docs/consul.md").read_text(), re.S
+    )
+    lines = "".join(blocks[:2]).replace("n11:20003", follower(cluster).address).splitlines()
+    script = "\n".join(line[2:] for line in lines if line.startswith("$ "))
+    shutil.copy(cluster.ca_file, tmp_path / "ca.crt")
+    variables = cluster.cli_environment() | {"CHECKPOINT_DISABLE": "1"}
+    variables["PATH"] = (
+        f"{Path(program('tiebeam')).parent}:{consul_program().parent}:{os.environ['PATH']}"
+    )
+    printed = printed_by("bash", "-e", "-c", script, cwd=tmp_path, env=variables).splitlines()
+    assert printed[-2:] == [line for line in lines if not line.startswith("$ ")]
 
 
 def test_py_consul(shop):
