@@ -132,6 +132,18 @@ class Tenant(Agent):
         super().__init__(follower(cluster).host, PORT, cluster.ca_file, service.token, self.root)
 
 
+def with_policy(real, folders):
+    """A token of a real Consul that may write below these folders."""
+    rules = "\n".join(f'key_prefix "{folder}/" {{ policy = "write" }}' for folder in folders)
+    policy = json.dumps({"Name": secrets.token_hex(4), "Rules": rules})
+    token = json.dumps(
+        {"Policies": [{"ID": real.call("PUT", "/v1/acl/policy", policy).json()["ID"]}]}
+    )
+    limited = copy.copy(real)
+    limited.token = real.call("PUT", "/v1/acl/token", token).json()["SecretID"]
+    return limited
+
+
 @contextlib.contextmanager
 def real_consul(folder, size=1, datacenter="dc1"):
     """Yields an agent and all servers, the leader first. Every call needs the token."""

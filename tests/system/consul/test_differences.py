@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from consul.agents import HEADERS, administrator, follower
+from consul.agents import HEADERS, Tenant, administrator, follower, with_policy
 
 pytestmark = pytest.mark.long
 TREE = "a key has a value or keys below it"
@@ -115,6 +115,38 @@ PUT /v1/txn [] ! {ONLY_KEYS}
 DELETE ?recurse ! a delete needs a prefix
 """
 
+SILENT = "a prefix without a permit is refused"
+# The caller may write below `@/web` and `@/config/web`. Others have `@/bank` and `@/config/bank`.
+CALLS_WITH_ACLS = f"""
+PUT @/web/port 80
+PUT @/config/web/port 81
+PUT @/bank/rate 2
+DELETE @/bank/rate
+DELETE @/?recurse
+GET @/web/port
+GET @/web/absent
+GET @/bank/rate
+GET @/bank/absent
+GET ?recurse
+GET ?keys
+GET @?recurse
+GET @/?recurse&stale
+GET @/?recurse&index=#&wait=0.0512345678901234s
+GET @/w?recurse
+GET @/web/?keys&seperator=/
+GET @/config/?recurse
+GET @/config/?keys
+GET @/config/?keys&separator=/ ! Consul hides a folder whose own name its rule does not cover
+GET @/config/web,default/?recurse
+GET @/web-env:?keys&separator=/
+GET @/bank/?recurse ! {SILENT}
+GET @/bank/?keys ! {SILENT}
+GET @/absent/?recurse ! {SILENT}
+PUT @/web/most {"x" * (512 << 10)}
+PUT @/web/more {"x" * (513 << 10)}
+PUT @/web/quotes {'"' * 400_000}
+"""
+
 
 def outcome(agent, call):
     """All that a client can tell, apart from the numbers of indexes and the words of errors."""
@@ -135,14 +167,28 @@ def outcome(agent, call):
     return f"{answer.status} {shown!r} {kind} with {headers} headers"
 
 
-def test_only_the_documented_differences_remain(cluster, real):
-    ours, surprises = administrator(cluster, follower(cluster)), []
-    for line in CALLS.strip().splitlines():
+def compare(real, ours, calls):
+    surprises = []
+    for line in calls.strip().splitlines():
         call, _, reason = line.partition(" ! ")
         theirs, own = outcome(real, call), outcome(ours, call)
-        told = f"{call!a}: {reason or 'unexpected'}\n  Consul:  {theirs}\n  Tiebeam: {own}"
+        told = f"{call[:80]!a}: {reason or 'unexpected'}\n  Consul:  {theirs}\n  Tiebeam: {own}"
         if theirs != own:
             print(told)
         if (theirs != own) != bool(reason):
             surprises.append(told)
     assert not surprises, "\n".join(surprises)
+
+
+def test_only_the_documented_differences_remain(cluster, real):
+    compare(real, administrator(cluster, follower(cluster)), CALLS)
+
+
+def test_a_token_with_few_rights_sees_the_same(cluster, real, shop):
+    own = [f"{shop.root}/web", f"{shop.root}/config/web"]
+    ours, theirs = Tenant(cluster, paths=[f"app/{it}" for it in own]), with_policy(real, own)
+    ours.root = theirs.root = shop.root
+    for agent in (real, shop):
+        for key in ("bank/rate", "config/bank/rate"):
+            agent.put(f"{shop.root}/{key}", "1")
+    compare(theirs, ours, CALLS_WITH_ACLS)
