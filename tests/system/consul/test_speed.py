@@ -70,10 +70,19 @@ class Connection(asyncio.Protocol):
             self._received = b""
             self._answer.set_result(answer)
 
-    async def call(self, method, key, text=""):
+    async def _send(self, data):
         self._answer = asyncio.get_running_loop().create_future()
-        self._transport.write(request(self._agent, method, key, text))
+        self._transport.write(data)
         return await self._answer
+
+    async def call(self, method, key, text=""):
+        return await self._send(request(self._agent, method, key, text))
+
+    async def post(self, text):
+        """A call of JSON-RPC."""
+        head = f"POST / HTTP/1.1\r\nHost: {self._agent.address}\r\nContent-Length: {len(text)}\r\n"
+        head += f"Content-Type: application/json\r\nAuthorization: Bearer {self._agent.token}\r\n"
+        return await self._send(f"{head}\r\n{text}".encode())
 
     def close(self):
         self._transport.abort()
