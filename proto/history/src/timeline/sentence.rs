@@ -146,6 +146,14 @@ impl Record {
             let verb = if self.outcome.is_some() { "ran" } else { "submitted" };
             return format!("{verb} {}", self.call());
         }
+        // Their change only shows that the user's sessions have ended.
+        match (&*self.name, self.param("username")) {
+            ("user_totp_enrol", _) => return "enrolled a second factor".to_owned(),
+            ("user_totp_remove", Some(user)) => {
+                return format!("removed the second factor of the user {user}");
+            }
+            _ => {}
+        }
         let changes = wording::changes(&self.change, names, topic);
         match self.kind {
             _ if self.name == "config_promote" => match self.param("job_id") {
