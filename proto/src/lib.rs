@@ -17,6 +17,7 @@ pub mod json;
 pub mod keys;
 pub mod layers;
 pub mod limits;
+pub mod locks;
 pub mod natural;
 pub mod nearest;
 pub mod outcome;

@@ -120,3 +120,15 @@ pub const CHANGES_SCANNED_MAX: usize = 2_000_000;
 pub const PROBE_MAX_AGE_S_MAX: i64 = 3600;
 /// The longest timeout of `device_status` in seconds. Clients wait only a minute for a response.
 pub const PROBE_TIMEOUT_S_MAX: i64 = 55;
+/// The bytes of one value of a lock key. Terraform splits a larger state into pieces of this size.
+pub const LOCK_VALUE_BYTES_MAX: usize = 512 << 10;
+/// The bytes of the lock keys of one user, and of all users.
+pub const LOCK_BYTES_MAX: (usize, usize) = (4 << 20, 16 << 20);
+/// A value below this size may exceed [`LOCK_BYTES_MAX`] by a quarter.
+pub const SMALL_LOCK_VALUE_BYTES: usize = 4 << 10;
+/// The sessions of one user, and of all users. Each holder of `tiebeam lock` has one.
+pub const SESSIONS_MAX: (usize, usize) = (1_000, 10_000);
+/// The least and the greatest TTL of a lock of Tiebeam's own clients, in seconds.
+pub const LOCK_TTL_S: (u64, u64) = (10, 120);
+/// The operations of one transaction.
+pub const TXN_OPERATIONS_MAX: usize = 128;

@@ -381,9 +381,9 @@ pub struct AuditRecord {
     /// The last raft index that the reporting node had applied at the time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<u64>,
-    /// The type of access: `login`, `login_failed`, `denied`, `auditor_read`, `secret_read` or
-    /// `suppressed`. A change of rights has no audit record, because the job that made it is
-    /// recorded.
+    /// The type of access: `login`, `login_failed`, `denied`, `auditor_read`, `secret_read`,
+    /// `lock_taken`, `lock_freed` or `suppressed`. A change of rights has no audit record, because
+    /// the job that made it is recorded.
     pub audit: String,
     /// The node that observed the access.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -394,8 +394,17 @@ pub struct AuditRecord {
     pub clock_offset_us: Option<i64>,
     /// The number of occurrences that this record aggregates.
     pub count: u64,
+    /// The fence of a lock's holder.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fence: Option<u64>,
     /// The format number, [`FORMAT`] in new records.
     pub format: u32,
+    /// How many hold the lock after this record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub holders: Option<usize>,
+    /// The name that a lock's holder has given its machine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
     /// The index of the raft entry that reported the access.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<u64>,
@@ -405,6 +414,9 @@ pub struct AuditRecord {
     /// The path of a denied call. Records have it from feature level 20 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
+    /// Why a holder has lost a lock.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
     /// The source of the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<String>,
@@ -644,6 +656,10 @@ mod tests {
             object: text(),
             path: text(),
             token: text(),
+            fence: Some(1),
+            holders: Some(1),
+            host: text(),
+            reason: text(),
             count: 1,
             time: Time(1),
         });

@@ -162,4 +162,6 @@ pub enum ApplyResult {
     Refused(RpcError),
     /// The result of a cancellation: `cancelled`, `stopping` or `too_late`.
     Cancel(&'static str),
+    /// The keys that the steps of a lease's entry give, or why it has changed nothing.
+    Lease(crate::leases::LeaseResult),
 }

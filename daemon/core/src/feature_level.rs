@@ -152,6 +152,8 @@ pub const SECOND_FACTOR: u32 = 25;
 pub const TIMED_INDEXES: u32 = 25;
 /// From this feature level on, the limit of a text below `app` counts its own bytes, not its JSON.
 pub const TEXT_SIZE: u32 = 25;
+/// From this feature level on, State has sessions and lock keys, and values take transactions.
+pub const LEASES: u32 = 25;
 
 /// The level of the previous release. Below it a master runs only what an upgrade or a running
 /// service needs, so no other job compares the cluster's level with one up to here.
@@ -210,6 +212,10 @@ impl State {
         }
         if self.feature_level < FROZEN_LAYERS && level >= FROZEN_LAYERS {
             self.first_layered_revision = self.revision + 1;
+        }
+        if self.feature_level < LEASES && level >= LEASES {
+            // The cluster from whose backup this one comes may have given fences.
+            self.leases.continue_from(self.recovery.time.unwrap_or_default());
         }
         self.feature_level = level;
     }

@@ -4,6 +4,7 @@ use crate::config::path::path;
 use crate::config::tree::{ConfigTree, TreeError};
 use crate::config::validation::BUILT_IN_GROUPS;
 use crate::feature_level;
+use crate::leases::Leases;
 use crate::replicated_state::{ClusterIdentity, FORMAT, Member, State, UserPasswordCredential};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -100,6 +101,7 @@ impl State {
             revision: 1,
             members: [(*node, member)].into_iter().collect(),
             credentials: [(Arc::from("admin"), admin)].into_iter().collect(),
+            leases: Leases::of_new_cluster(),
             ..State::default()
         })
     }

@@ -27,6 +27,7 @@ pub mod freezes;
 pub mod initial_state;
 pub mod job;
 pub mod kept_secrets;
+pub mod leases;
 pub mod membership;
 pub mod node_anomaly_notices;
 pub mod node_audit_events;

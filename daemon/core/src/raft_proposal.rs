@@ -247,6 +247,8 @@ pub enum PlannedStateWrite {
     UseUndoReserve,
     /// Drops the kept secrets at and below a path, with those that this job replaces.
     ForgetSecrets { path: String },
+    /// Stops the renewals of these sessions. From feature level 25 on.
+    BreakSessions { ids: Vec<String> },
 }
 
 impl PlannedStateWrite {
@@ -516,6 +518,8 @@ bodies! {
     Ca(Box<crate::ca_rotation::Proposal>) = 28,
     /// A code of a second factor was given.
     Code(crate::access::second_factor::CodeAttempt) = 29,
+    /// A change of sessions or lock keys.
+    Lease(Box<crate::leases::LeaseProposal>) = 30,
 }
 
 /// Expires a device request whose result was never reported.

@@ -285,6 +285,8 @@ pub struct State {
     pub unconfirmed: OrdMap<u64, crate::unconfirmed_changes::UnconfirmedChange>,
     #[serde(default, skip_serializing_if = "crate::kept_secrets::KeptSecrets::is_empty")]
     pub kept_secrets: crate::kept_secrets::KeptSecrets,
+    #[serde(default, skip_serializing_if = "crate::leases::Leases::is_unused")]
+    pub leases: crate::leases::Leases,
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub schedule_cursors: crate::schedules::CronScheduleCursors,
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]

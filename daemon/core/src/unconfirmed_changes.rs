@@ -138,6 +138,11 @@ pub fn find_irreversible_effect(
             .then_some(USER_DELETION),
     };
     let of_write = |write: &PlannedStateWrite| match write {
+        PlannedStateWrite::Set { path, .. } | PlannedStateWrite::Remove { path }
+            if path == crate::leases::PREFIXES_PATH =>
+        {
+            Some("a change of the lock prefixes")
+        }
         PlannedStateWrite::Set { .. }
         | PlannedStateWrite::UseUndoReserve
         | PlannedStateWrite::Remove { .. }
@@ -159,6 +164,7 @@ pub fn find_irreversible_effect(
         PlannedStateWrite::ForgetSecrets { .. } => Some("a change that forgets old secrets"),
         PlannedStateWrite::File { .. } => Some("a change of a bucket's files"),
         PlannedStateWrite::LockRelease { .. }
+        | PlannedStateWrite::BreakSessions { .. }
         | PlannedStateWrite::DropRetractions { .. }
         | PlannedStateWrite::Approve { .. }
         | PlannedStateWrite::MarkPlan { .. }

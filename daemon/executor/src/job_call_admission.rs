@@ -357,7 +357,7 @@ pub fn to_submit_outcome(answer: ApplyResult) -> JobSubmitOutcome {
         ApplyResult::Existing { id } => JobSubmitOutcome::Started(AcceptedJob { id, record: None }),
         ApplyResult::Stale => JobSubmitOutcome::Stale,
         ApplyResult::Refused(error) => JobSubmitOutcome::Refused(error),
-        ApplyResult::Done | ApplyResult::Cancel(_) => {
+        ApplyResult::Done | ApplyResult::Cancel(_) | ApplyResult::Lease(_) => {
             let text = "the log gave an answer that does not fit";
             JobSubmitOutcome::Refused(RpcError::new(ErrorCode::Internal, text))
         }

@@ -22,6 +22,7 @@ pub mod fault_injection;
 pub mod fault_tolerance;
 pub mod job_call_admission;
 pub mod job_function_driver;
+pub mod lease_timers;
 pub mod lock_queue;
 pub mod node_command_next_step;
 #[cfg(test)]

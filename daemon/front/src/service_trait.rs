@@ -9,7 +9,6 @@ use super::bucket_request_types::{
     BucketEndpointErrorResponse, BucketHttpReply, IncomingBucketUploadBody,
     IncomingFileBucketHttpRequest,
 };
-use super::consul::{KeyListing, KeyQuery};
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use http::StatusCode;
@@ -420,22 +419,9 @@ pub trait DaemonApiService:
         filter: Value,
     ) -> BoxFuture<'static, Result<SubscriberEventStream, RpcError>>;
 
-    /// Reads keys for Consul's API, on this node.
-    fn read_keys(
-        &self,
-        _call: RpcCallContext,
-        _query: KeyQuery,
-    ) -> BoxFuture<'static, Result<KeyListing, RpcError>> {
-        Box::pin(async { Err(RpcError::new(ErrorCode::UnknownMethod, "there are no keys here")) })
-    }
-    fn node_name(&self) -> String {
-        String::new()
-    }
-    fn datacenter(&self) -> String {
-        String::new()
-    }
-    fn voter_addresses(&self) -> Vec<String> {
-        Vec::new()
+    /// The keys and sessions behind Consul's API.
+    fn consul(&self) -> Option<&dyn super::consul::Backend> {
+        None
     }
 
     fn count_alert(&self, _state: AlertState) {}

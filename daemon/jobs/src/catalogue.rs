@@ -121,6 +121,8 @@ pub static JOBS: &[&Job] = &[
     &crate::history::history_checkpoint::JOB,
     &crate::history::history_verify::JOB,
     &crate::jobs::job_retention::JOB,
+    &crate::configuration::lock_holders::BREAK,
+    &crate::configuration::lock_holders::HOLDERS,
     &crate::jobs::lock_list::JOB,
     &crate::jobs::lock_release::JOB,
     &crate::nodes::log_collect::JOB,

@@ -122,6 +122,7 @@ impl Span {
             since: query.since.map(|since| shifted(since, self.off_us.min(next_us) - MARGIN_US)),
             until: query.until.map(|until| shifted(until, self.off_us.max(next_us) + MARGIN_US)),
             subjects: match query.events {
+                [] if query.locks_only => HistoryRecordTypeFilter::Locks,
                 [] => HistoryRecordTypeFilter::Notable,
                 words => HistoryRecordTypeFilter::Events(words),
             },

@@ -52,8 +52,19 @@ pub fn authorize<'a>(
     path: &ConfigPath,
     reveal: bool,
 ) -> Result<Option<&'a Permit>, RpcError> {
+    authorize_job(engine, state, user, "config_get", (path, reveal))
+}
+
+/// As [`authorize`], for any job that takes a `path`.
+pub fn authorize_job<'a>(
+    engine: &Engine,
+    state: &'a State,
+    user: &str,
+    job: &str,
+    (path, reveal): (&ConfigPath, bool),
+) -> Result<Option<&'a Permit>, RpcError> {
     let forbidden = |why: String| RpcError::new(ErrorCode::Forbidden, why).field("path");
-    let job = tiebeam_jobs::find_job("config_get").ok_or_else(|| forbidden(String::new()))?;
+    let job = tiebeam_jobs::find_job(job).ok_or_else(|| forbidden(String::new()))?;
     let params = [("path", json!(path.as_str())), ("reveal", json!(reveal))];
     let params = Params::from_iter(params.map(|(name, value)| (name.to_owned(), value)));
     let caller = Caller { user, now: engine.now_for_expiry() };

@@ -42,13 +42,14 @@ pub fn list(
     engine.value_digests.listing(state, id, || build(engine, state, subtrees, has_values))
 }
 
-fn build(
+/// As [`list`], for a State that no other call has.
+pub fn build(
     engine: &Engine,
     state: &State,
     subtrees: Vec<Subtree>,
     has_values: bool,
 ) -> Result<Listing, RpcError> {
-    let (mut leaves, mut listed) = (Vec::new(), Vec::new());
+    let (mut leaves, mut listed, mut bytes) = (Vec::new(), Vec::new(), 0);
     let (mut secrets, mut hashes) = (Vec::new(), Vec::new());
     subtrees.into_iter().for_each(|it| keys::collect_leaves(it, &mut leaves));
     for (at, node) in leaves {
@@ -65,9 +66,9 @@ fn build(
             Value::Null => String::new(),
             typed => typed.to_string(),
         };
-        listed.push(Key { name, index: index_of(state, node.revision()), text });
+        bytes += KEY_BYTES + 3 * (name.len() + text.len());
+        listed.push(Key::new(name, text.as_bytes(), index_of(state, node.revision())));
     }
-    let bytes = listed.iter().map(|key| KEY_BYTES + 2 * (key.name.len() + key.text.len())).sum();
     let version = if hashes.is_empty() { [0; 32] } else { canonical::digest(&hashes.into()) };
     Ok(Listing { keys: Arc::new(Keys::new(listed)), secrets, version, bytes })
 }

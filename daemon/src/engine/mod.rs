@@ -21,6 +21,7 @@ pub(crate) mod gauges;
 pub mod history_scan_permits;
 pub mod key_listings;
 pub mod ldap_lookup;
+pub mod lease_table;
 pub mod login_validity;
 pub mod old_members;
 pub mod old_values;
@@ -133,6 +134,7 @@ pub struct Engine {
     pub subscriptions: event_subscriptions::PolledEventSubscriptions,
     pub wait_limits: Arc<JobWaiterLimiter>,
     pub path_watchers: path_watchers::PathWatchers,
+    pub leases: lease_table::LeaseTable,
     pub value_digests: value_digests::ValueDigests,
     pub server_reports: server_reports::ServerReports,
     pub secret_reads: secret_reads::SecretReads,
@@ -174,6 +176,10 @@ impl Engine {
     /// on devices).
     pub fn now_for_expiry(&self) -> tiebeam_core::access::credential_expiry::Now {
         self.cluster.now_for_expiry()
+    }
+
+    pub fn uptime_us(&self) -> u64 {
+        u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
     /// Whether this node is the master and has applied the first entry of its term.

@@ -7,6 +7,7 @@ pub mod devices;
 pub mod feeds;
 pub mod files;
 mod freezes;
+mod leases;
 pub mod plugins;
 mod schedules;
 mod sign_on;
@@ -34,6 +35,7 @@ pub const ALL: &[&dyn Feature] = &[
     &schedules::Schedules,
     &templates::Templates,
     &sign_on::SignOn,
+    &leases::Leases,
 ];
 
 /// A named loop that runs until the node stops.

@@ -56,7 +56,7 @@ pub enum DaemonRunError {
     Keys(#[source] KeyManagementError),
     /// The certificates cannot be used.
     #[error("the certificates cannot be used")]
-    Certificates(#[source] ClientListenerTlsLoadError),
+    Certificates(#[from] ClientListenerTlsLoadError),
     /// Snapshot or log cannot be used.
     #[error("the replicated state cannot be recovered")]
     Replica(#[source] RaftReplicaStartError),

@@ -162,8 +162,7 @@ impl DaemonStartupBuilder {
         parts: RaftReplicaDependencies,
     ) -> Result<RunningNodeComponents, DaemonRunError> {
         let DaemonStartupBuilder { data, identity, settings } = self;
-        let tls = served_certificate::build_tls_config(&data, &keys, recovered.snapshot_state())
-            .map_err(DaemonRunError::Certificates)?;
+        let tls = served_certificate::build_tls_config(&data, &keys, recovered.snapshot_state())?;
         let (observations, stamp) = (Arc::new(AuditEventSpool::open(&data)), parts.stamp.clone());
         let auth = new_authenticator(&identity, &keys, &applied, &members, &observations)?;
         let (metrics, raft) = (parts.metrics.clone(), parts.queue.0.clone());
@@ -203,6 +202,7 @@ impl DaemonStartupBuilder {
             subscriptions: Default::default(),
             wait_limits: Default::default(),
             path_watchers: Default::default(),
+            leases: Default::default(),
             value_digests: Default::default(),
             server_reports: Default::default(),
             secret_reads: Default::default(),

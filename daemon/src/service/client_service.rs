@@ -16,7 +16,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 use tiebeam_core::State;
-use tiebeam_core::config::general_settings::string_setting;
 use tiebeam_core::membership::RaftId;
 use tiebeam_core::public_url::WebConsolePublicUrl;
 use tiebeam_jobs::shared::sign_on::Source;
@@ -25,7 +24,6 @@ use tiebeamd_front::bucket_request_types::{
     BucketEndpointErrorResponse, BucketHttpReply, IncomingBucketUploadBody,
     IncomingFileBucketHttpRequest,
 };
-use tiebeamd_front::consul::{KeyListing, KeyQuery};
 use tiebeamd_front::service_trait::{
     AlertState, AuthenticatedCaller, CallerAuthenticator, DaemonApiService, LoginError,
     LoginSourceAddress, MasterHostAndName, MasterLocation, NodeHealthReporter, NodeJoinHttpRequest,
@@ -189,28 +187,8 @@ impl DaemonApiService for ClientRpcService {
         )
     }
 
-    fn read_keys(
-        &self,
-        call: RpcCallContext,
-        query: KeyQuery,
-    ) -> BoxFuture<'static, Result<KeyListing, RpcError>> {
-        Box::pin(rpc_methods::key_reads::read_keys(self.0.clone(), call, query))
-    }
-
-    fn node_name(&self) -> String {
-        let state = self.engine().applied.state();
-        let entry = state.config.get(&State::node_path(self.node_id()));
-        entry.and_then(|it| it.string_field("name")).unwrap_or_default().to_owned()
-    }
-
-    fn datacenter(&self) -> String {
-        string_setting(&self.engine().applied.state().config, "consul", "datacenter")
-    }
-
-    fn voter_addresses(&self) -> Vec<String> {
-        let state = self.engine().applied.state();
-        let entries = state.voters().filter_map(|(id, _)| state.config.get(&State::node_path(id)));
-        entries.filter_map(|it| it.string_field("address")).map(str::to_owned).collect()
+    fn consul(&self) -> Option<&dyn tiebeamd_front::consul::Backend> {
+        Some(self)
     }
 
     fn has_done_nothing(&self, user: &str, request_id: &str) -> bool {

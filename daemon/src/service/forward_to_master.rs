@@ -147,8 +147,8 @@ fn is_idempotent(method: &str, params: &Params) -> bool {
     };
     match method {
         "job_start" | "job_exec" => has_key(),
-        "job_cancel" | "user_logout" => true,
-        other => other.starts_with("job_") || other == "user_state",
+        "job_cancel" | "user_logout" | super::rpc_methods::consul_leases::REPEATABLE => true,
+        other => other.starts_with("job_") || other.starts_with("lease_") || other == "user_state",
     }
 }
 
@@ -162,7 +162,7 @@ pub fn subtract_elapsed_from_timeout(method: &str, params: &mut Params, waited: 
     };
     let longest = match method {
         "job_exec" => second.and_then(|kwargs| kwargs.get_mut("wait_s")),
-        "job_wait" | "events" => second,
+        "job_wait" | "events" | "lease_acquire" => second,
         _ => None,
     };
     if let Some(longest) = longest
@@ -208,7 +208,7 @@ pub async fn call_master(
         let attempt = forward_once(engine, call, &mut forwarded).await;
         let is_lost = matches!(attempt, CallForwardingOutcome::Lost);
         *was_lost |= is_lost;
-        if is_lost && matches!(method, "job_exec" | "events") {
+        if is_lost && matches!(method, "job_exec" | "events" | "lease_acquire") {
             // Time spent waiting on the lost master does not count toward the timeout for finding a
             // new master.
             until += begun.elapsed();
@@ -260,7 +260,10 @@ fn outcome_unknown(method: &str, params: &Params) -> RpcError {
     let request_id = argument(params, 1, "kwargs").and_then(|it| it["request_id"].as_str());
     let hint = match request_id {
         Some(_) => "call again with the same request_id",
-        None => "look for the job with job_history before you call again",
+        None if method.starts_with("job_") => {
+            "look for the job with job_history before you call again"
+        }
+        None => "read the present state before you call again",
     };
     RpcError {
         retryable: is_idempotent(method, params),
@@ -275,7 +278,7 @@ pub fn error_after_loss(method: &str, params: &Params, error: RpcError) -> RpcEr
         "job_start" | "job_exec" => {
             argument(params, 1, "kwargs").is_none_or(|it| it["volatile"] != true)
         }
-        other => matches!(other, "job_cancel" | "user_logout"),
+        other => matches!(other, "job_cancel" | "user_logout" | "lease_acquire" | "lease_release"),
     };
     if has_effect { outcome_unknown(method, params) } else { error }
 }
@@ -315,7 +318,8 @@ async fn forward_once(
     // Methods that wait for a job or an event may take arbitrarily long, so they get no timeout. If
     // the master dies, the connection to it fails, which ends the call.
     let method = forwarded.method.as_str();
-    let waits = matches!(method, "job_exec" | "job_wait" | "events" | "system.multicall");
+    let waits =
+        matches!(method, "job_exec" | "job_wait" | "events" | "lease_acquire" | "system.multicall");
     let limit = async {
         match waits {
             true => std::future::pending().await,

@@ -8,6 +8,7 @@
 mod buckets;
 pub mod client_service;
 mod console_sessions;
+mod consul_backend;
 pub mod firmware_image_server;
 pub mod forward_to_master;
 pub mod joining;

@@ -4,6 +4,7 @@
 //! The apply thread is the only writer. Readers get a pointer to an immutable State. Waiters are
 //! registered per job, so the end of one job does not wake the waiters of others.
 
+use super::lock_key_watchers::LockKeyWatchers;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -42,6 +43,7 @@ pub struct AppliedStatePublisher {
     stop_watchers: Mutex<BTreeMap<u64, watch::Sender<()>>>,
     events: Mutex<ClusterEventBuffer>,
     newest_event: watch::Sender<(u64, u32)>,
+    pub lock_keys: LockKeyWatchers,
 }
 
 type CommandWaiters = BTreeMap<(u64, String), Vec<oneshot::Sender<()>>>;
@@ -117,6 +119,7 @@ impl AppliedStatePublisher {
                 ..ClusterEventBuffer::default()
             }),
             newest_event: watch::Sender::new((applied, 0)),
+            lock_keys: LockKeyWatchers::default(),
         }
     }
 
@@ -155,6 +158,7 @@ impl AppliedStatePublisher {
             self.files.send_modify(|count| *count += 1);
         }
         let state = self.state.load();
+        self.lock_keys.wake(&before.leases, &state.leases);
         self.stop_watchers.lock().retain(|job, watchers| {
             if has_clock_jumped || should_stop_commands(&state, *job, state.clock_us) {
                 watchers.send_replace(());

@@ -15,6 +15,7 @@ pub mod apply_thread;
 mod entry_cache_budget;
 mod halt_reason;
 pub mod job_progress;
+pub mod lock_key_watchers;
 pub mod log_writer;
 pub mod metrics;
 mod proposal_batch_size;

@@ -373,7 +373,8 @@ pub fn add_unindexed_fields(summary: &mut Value, record: &JobRecord) {
 /// Adds an access record's `token` and `path` to its summary.
 pub fn add_access_fields(summary: &mut Value, canonical: &[u8]) {
     let record: Value = serde_json::from_slice(canonical).unwrap_or_default();
-    for key in ["token", "path"].into_iter().filter(|key| record[key].is_string()) {
+    let keys = ["token", "path", "fence", "host", "reason"];
+    for key in keys.into_iter().filter(|key| !record[key].is_null()) {
         summary[key] = record[key].clone();
     }
 }

@@ -1,6 +1,7 @@
 //! The part of a search that the history's indexes can answer without reading a record.
 
 use crate::index_fields::{HistoryRecordIndexFields, HistoryRecordType, JobId};
+use tiebeam_proto::locks;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::{Outcome, Stage, checkpoint};
 
@@ -35,6 +36,8 @@ pub enum HistoryRecordTypeFilter {
     Exported,
     /// Everything except full configuration trees, successful reads and checkpoints.
     Notable,
+    /// The records of taken and freed locks.
+    Locks,
     /// Jobs that created a config revision.
     Changes,
     /// Events with one of these names. Also matches events whose name is unknown, because an older
@@ -54,6 +57,10 @@ impl HistoryRecordTypeFilter {
             (HistoryRecordTypeFilter::Notable, HistoryRecordType::Tree) => false,
             (HistoryRecordTypeFilter::Notable, _) => {
                 !(facts.is_read_job() && facts.outcome == Some(Outcome::Ok))
+            }
+            (HistoryRecordTypeFilter::Locks, subject) => {
+                subject == HistoryRecordType::Audit
+                    && [locks::TAKEN, locks::FREED].contains(&facts.name.as_str())
             }
             (HistoryRecordTypeFilter::Changes, _) => facts.revision.is_some(),
             (HistoryRecordTypeFilter::Events(words), _) => {

@@ -52,6 +52,12 @@ pub struct Seen {
     pub source: Option<String>,
     /// The requested method, job or object.
     pub object: Option<String>,
+    /// The fence of a lock's holder.
+    pub fence: Option<u64>,
+    /// How many hold that lock after this record.
+    pub holders: Option<usize>,
+    /// The name of that holder's machine.
+    pub host: Option<String>,
     /// The id that the events `problem` and `solved` of one problem share, from feature level 23
     /// on.
     pub problem: Option<String>,

@@ -139,7 +139,12 @@ pub fn row(placed: &Placed, names: &Names) -> Option<Row> {
         let who = seen.user.clone().unwrap_or_else(|| "nobody".to_owned());
         let parts = [seen.object.as_ref(), seen.source.as_ref()];
         let parts: Vec<&str> = parts.into_iter().flatten().map(String::as_str).collect();
-        return Some(new(RowKind::Access, who, audit, parts.join(" from ")));
+        let mut text = parts.join(" from ");
+        if let Some(fence) = seen.fence {
+            let notes = [Some(format!("fence {fence}")), seen.host.clone(), seen.reason.clone()];
+            text += &format!(" ({})", Vec::from_iter(notes.into_iter().flatten()).join(", "));
+        }
+        return Some(new(RowKind::Access, who, audit, text));
     }
     if seen.addendum.is_some() {
         return Some(new(

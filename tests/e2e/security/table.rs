@@ -75,7 +75,7 @@ impl AccessResult {
 /// `admin`.
 type MethodRow = (&'static str, MethodAccess, fn(&str) -> Value);
 
-const METHODS: [MethodRow; 34] = [
+const METHODS: [MethodRow; 37] = [
     ("console_code", MethodAccess::LoggedIn, |_| json!([])),
     ("console_value", MethodAccess::LoggedIn, |_| json!(["80"])),
     ("events", MethodAccess::LoggedIn, |_| json!(["s0", 0])),
@@ -93,6 +93,13 @@ const METHODS: [MethodRow; 34] = [
     ("job_result", MethodAccess::SeesJob, |job| json!([job])),
     ("job_start", MethodAccess::LoggedIn, |_| json!(["node_list"])),
     ("job_wait", MethodAccess::SeesJob, |job| json!([job, 0])),
+    (
+        "lease_acquire",
+        MethodAccess::Administrators,
+        |_| json!([{"name": "report", "id": "0123456789abcdef", "ttl_s": 10, "holders": 1}]),
+    ),
+    ("lease_release", MethodAccess::LoggedIn, |_| json!(["none"])),
+    ("lease_renew", MethodAccess::LoggedIn, |_| json!(["none"])),
     ("oidc_begin", MethodAccess::Everybody, |_| json!([])),
     ("oidc_finish", MethodAccess::Everybody, |_| json!([])),
     ("rpc.discover", MethodAccess::LoggedIn, |_| json!([])),

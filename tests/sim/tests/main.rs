@@ -5,6 +5,7 @@ mod change_control;
 mod clusters;
 mod databases;
 mod last_admin;
+mod leases;
 mod planted_faults;
 mod voter_losses;
 

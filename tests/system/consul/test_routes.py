@@ -393,8 +393,8 @@ def test_a_refusal_is_one_line_and_changes_nothing(cluster, admin, shop):
     writes = ["db x", "db?cas=0 x", "db/host/below x", "dir/ x", "a//b x", "$sealed x", "a \udcff"]
     writes += ["%FF x", "a?flags=1 x", "a?cas=x x", "a?dc=dc2 x", f"password {password}"]
     reads = ["index=x", "index=-1", "index=1&wait=x", "dc=dc2", "ns=other", "partition=other"]
-    routes = ["GET /v1/catalog/services", "GET /v1/health/service/a", "PUT /v1/session/create"]
-    routes += ["PUT /v1/txn []", "GET /v1/other", "PUT @/a?acquire=x", "PUT @/a?release=x"]
+    writes += ["a?acquire=x x", "a?release=x x"]
+    routes = ["GET /v1/catalog/services", "GET /v1/health/service/a", "GET /v1/other"]
     check(
         shop,
         *((f"PUT @/{it}", 400) for it in writes),

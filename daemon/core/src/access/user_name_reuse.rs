@@ -113,6 +113,7 @@ impl State {
     pub(crate) fn apply_account_changes(&mut self, AccountDiff { ended, begun }: &AccountDiff) {
         for user in ended {
             self.first_jobs.remove(user);
+            self.leases.break_sessions_of(user);
         }
         for user in begun {
             self.first_jobs.insert(user.clone(), self.last_job + 1);

@@ -22,7 +22,7 @@ use crate::raft_proposal::{
 use crate::recovery::Recovery;
 use crate::replicated_state::{Member, State};
 use crate::unconfirmed_changes::UnconfirmedChange;
-use crate::{config, feed_cursor, schedules};
+use crate::{config, feature_level, feed_cursor, schedules};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -117,6 +117,9 @@ impl State {
         }
         self.mark_dropped_node_commands_lost(&mut entry, new);
         self.end_jobs_after_recovery(&mut entry, new);
+        if self.feature_level >= feature_level::LEASES {
+            self.commit_leases(&mut entry, self.leases_after_recovery(new.drop_secrets));
+        }
         let mut job = self.create_recovery_or_restore_job(new);
         entry.add_log_index_to_job_record(&mut job);
         job.record_mut().change =

@@ -143,6 +143,7 @@ impl State {
             self.check_removed_buckets_are_empty(&pending.config, pending.file_change.as_ref())
                 .map_err(|why| Violation { at: bucket_files::SECTION.to_owned(), why })?;
         }
+        self.check_lock_prefixes(&pending.config)?;
         config::validation::validate_config(
             &pending.config,
             &pending.changes,
@@ -201,6 +202,7 @@ impl State {
             PlannedStateWrite::PermitTakeOver { id, by } => pending.permits.set_issuer(*id, by),
             PlannedStateWrite::CancelTokenJobs { .. } | PlannedStateWrite::Shown { .. } => {}
             PlannedStateWrite::ForgetSecrets { .. } | PlannedStateWrite::UseUndoReserve => {}
+            PlannedStateWrite::BreakSessions { .. } => {}
             PlannedStateWrite::ApiToken { id, token } => self.add_api_token(pending, id, token),
             PlannedStateWrite::ApiTokenRevoke { id } => drop(pending.api_tokens.remove(&**id)),
             PlannedStateWrite::ResolveUnconfirmed { job } => pending.resolved = Some(job.clone()),

@@ -14,6 +14,7 @@ mod history_audit_metadata;
 pub mod history_truncation;
 mod job_completion;
 mod job_queue;
+mod lease;
 mod membership_change;
 mod node_anomaly_notices;
 mod node_audit_events;
@@ -169,6 +170,7 @@ impl State {
             Body::Fed(fed) => self.apply_advance_feed_cursor(fed),
             Body::Database(step) => self.apply_database_failover_step(entry, step),
             Body::Checkpoint(signed) => self.apply_checkpoint(entry, signed),
+            Body::Lease(proposal) => self.apply_lease(entry, proposal),
             Body::Code(attempt) => {
                 self.apply_code_attempt(attempt);
                 ApplyResult::Done

@@ -14,6 +14,8 @@ use crate::replicated_state::State;
 use std::sync::Arc;
 use tiebeam_proto::outcome::Move;
 use tiebeam_proto::record::CommandRecord;
+use tiebeam_proto::record::JobRecord;
+use tiebeam_proto::timeline::rows::ellipsize;
 use tiebeam_proto::{ErrorCode, FailureCause, Outcome, RpcError, Stage, limits, time::Time};
 
 impl State {
@@ -202,7 +204,7 @@ impl State {
             }
             self.recovery.settle(&self.config, &plan.writes);
             self.cancel_jobs_of_tokens(entry, &plan.writes, &job.record.user, time);
-            self.forget_secrets(&plan.writes);
+            self.apply_unstaged_writes(&plan.writes, &job.record);
         }
         job.set_outcome(plan.outcome, plan.error.clone());
         entry.add_log_index_to_job_record(&mut job);
@@ -239,10 +241,16 @@ impl State {
         ApplyResult::Job { id, record: Some(record) }
     }
 
-    fn forget_secrets(&mut self, writes: &[PlannedStateWrite]) {
+    fn apply_unstaged_writes(&mut self, writes: &[PlannedStateWrite], record: &JobRecord) {
         for write in writes {
-            if let PlannedStateWrite::ForgetSecrets { path } = write {
-                self.kept_secrets.forget(path);
+            match write {
+                PlannedStateWrite::ForgetSecrets { path } => self.kept_secrets.forget(path),
+                PlannedStateWrite::BreakSessions { ids } => {
+                    let reason = ellipsize(record.reason.as_deref().unwrap_or_default(), 200);
+                    let by = format!("{} (job {}, \"{reason}\")", record.user, record.job);
+                    ids.iter().for_each(|id| self.leases.break_session(id, &by));
+                }
+                _ => {}
             }
         }
     }

@@ -5,6 +5,7 @@
 use super::path::{ConfigPath, path};
 use super::tree::ConfigTree;
 use crate::public_url::WebConsolePublicUrl;
+use crate::replicated_state::State;
 use serde_json::{Value, json};
 
 /// The least and the greatest value of `history.bytes_max`.
@@ -29,6 +30,8 @@ pub enum SettingType {
     Label,
     /// A list of names or paths.
     Names,
+    /// A list of beginnings of Consul's keys.
+    Prefixes,
 }
 
 /// The definition of a cluster-wide setting.
@@ -44,7 +47,7 @@ pub struct Setting {
 }
 
 /// Every setting.
-pub const SETTINGS: [Setting; 18] = [
+pub const SETTINGS: [Setting; 19] = [
     Setting {
         section: "approvals",
         key: "free_jobs",
@@ -130,6 +133,13 @@ pub const SETTINGS: [Setting; 18] = [
         about: "Deadline, in seconds, of configuration and read jobs that name none",
     },
     Setting {
+        section: "locks",
+        key: "prefixes",
+        kind: SettingType::Prefixes,
+        default: r#"["locks/"]"#,
+        about: "The keys that are locks, and no values; a cluster from before 0.3.0 has none",
+    },
+    Setting {
         section: "login",
         key: "password_chars_min",
         kind: SettingType::Int(1, 128),
@@ -204,6 +214,12 @@ impl Setting {
         serde_json::from_str(self.default).expect("defaults are JSON")
     }
 
+    /// An upgraded cluster has no lock prefix, because its programs may have values there.
+    pub fn default_in(&self, state: &State) -> Value {
+        let is_off = self.kind == SettingType::Prefixes && !state.leases.has_default_prefix;
+        if is_off { json!([]) } else { self.default_value() }
+    }
+
     /// The setting's value in `config`, or its default if it is not set.
     pub fn value_in(&self, config: &ConfigTree) -> Value {
         config.redacted_value(&self.config_path()).unwrap_or_else(|| self.default_value())
@@ -218,6 +234,9 @@ impl Setting {
             SettingType::Name => "a name, or empty".to_owned(),
             SettingType::Label => "1 to 63 letters, digits, `-` and `_`".to_owned(),
             SettingType::Names => format!("a list of at most {NAMES_MAX} strings"),
+            SettingType::Prefixes => {
+                format!("a list of at most {NAMES_MAX} keys that end in `/`, such as locks/")
+            }
         }
     }
 
@@ -228,7 +247,7 @@ impl Setting {
             SettingType::Word(_) | SettingType::Url | SettingType::Name | SettingType::Label => {
                 "str"
             }
-            SettingType::Names => "list",
+            SettingType::Names | SettingType::Prefixes => "list",
         }
     }
 
@@ -247,6 +266,10 @@ impl Setting {
             SettingType::Names => value
                 .as_array()
                 .is_some_and(|all| all.len() <= NAMES_MAX && all.iter().all(Value::is_string)),
+            SettingType::Prefixes => value.as_array().is_some_and(|all| {
+                all.len() <= NAMES_MAX
+                    && all.iter().all(|it| it.as_str().is_some_and(crate::leases::is_prefix))
+            }),
             SettingType::Url => value
                 .as_str()
                 .is_some_and(|url| url.is_empty() || WebConsolePublicUrl::parse(url).is_some()),
@@ -256,13 +279,15 @@ impl Setting {
     }
 
     /// The setting's row in `settings_list`.
-    pub fn to_listing_row(&self, config: &ConfigTree) -> Value {
+    pub fn to_listing_row(&self, state: &State) -> Value {
+        let default = self.default_in(state);
         json!({
-            "value": self.value_in(config),
-            "default": self.default_value(),
+            "value": state.config.redacted_value(&self.config_path()).unwrap_or(default.clone()),
+            "default": default,
             "type": self.type_name(),
             "allowed": self.allowed_values(),
             "description": self.about,
+            "name": format!("{}.{}", self.section, self.key),
         })
     }
 }

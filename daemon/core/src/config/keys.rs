@@ -40,6 +40,20 @@ pub fn matching(config: &ConfigTree, path: &ConfigPath, rule: KeyMatch) -> Vec<S
     named.map(|(name, child)| (container.child(name), child.clone())).collect()
 }
 
+/// Whether all keys at and below `other` match the prefix at `path`.
+pub fn is_matched(other: &ConfigPath, path: &ConfigPath, rule: KeyMatch) -> bool {
+    match rule {
+        KeyMatch::Prefix => other.as_str().starts_with(path.as_str()),
+        KeyMatch::Key | KeyMatch::Below => path.covers(other),
+    }
+}
+
+/// Whether the last name of `path` begins with that of `other`. Spring asks for `shop,default/`
+/// beside `shop/`, and Terraform for `shop-env:`.
+pub fn extends(path: &ConfigPath, other: &ConfigPath) -> bool {
+    other.depth() == path.depth() && path.as_str().starts_with(other.as_str())
+}
+
 /// Appends the leaves at and below a node.
 pub fn collect_leaves((path, node): Subtree, leaves: &mut Vec<Subtree>) {
     if node.as_map().is_none() {

@@ -17,6 +17,8 @@ const ACCESS_PHRASES = {
   denied: "was denied",
   auditor_read: "read as an auditor",
   secret_read: "read a secret",
+  lock_taken: "took a lock",
+  lock_freed: "no longer holds a lock",
 };
 
 /** Says who did what. The row's text continues the sentence. @param {any} row */

@@ -1,13 +1,18 @@
-//! `/v1`: the routes of Consul's API for keys, on every node.
+//! `/v1`: the routes of Consul's API for keys and sessions, on every node.
 //!
 //! Consul's clients take 404 for an absent key, and some take `false` or a redirect for success.
-//! So 404 means only an absent key, `false` only a failed `cas`, and nothing redirects.
+//! So 404 means only what is absent, `false` only a failed condition, and nothing redirects.
 
+mod backend;
 mod reads;
 mod request;
+mod sessions;
+mod txn;
 mod writes;
 
+pub use backend::{Answer, Backend, LeaseAnswer, LeaseCall, Plan, SessionInfo};
 pub use reads::{Key, KeyListing, KeyQuery, Keys};
+pub use writes::{FLAGS, FOLDER, NOT_TEXT};
 
 use crate::api_v1;
 use crate::http_connection::AcceptedHttpConnection;
@@ -20,8 +25,9 @@ use http::request::Parts;
 use http::{Method, StatusCode};
 use hyper::body::Incoming;
 use request::{KeyName, Query};
-use serde_json::json;
-use tiebeam_proto::limits::APP_VALUE_BYTES_MAX;
+use serde_json::{Value, json};
+use tiebeam_proto::limits::{APP_VALUE_BYTES_MAX, BODY_BYTES_MAX, CALL_BYTES_MAX};
+use tiebeam_proto::locks::{self, Cause};
 use tiebeam_proto::{ErrorCode, RpcError};
 
 /// The prefix of all routes.
@@ -38,8 +44,20 @@ fn invalid(text: impl Into<String>) -> Refusal {
 }
 
 fn unsupported(what: &str) -> Refusal {
-    let text = format!("Tiebeam has no {what}: it serves only Consul's keys, below /v1/kv/");
+    let text =
+        format!("Tiebeam has no {what}: it serves only Consul's keys, sessions and transactions");
     Refusal(StatusCode::NOT_IMPLEMENTED, text)
+}
+
+/// Terraform splits its state when it reads these words.
+fn too_large(bytes_max: usize) -> Refusal {
+    let text =
+        format!("this is too large: the limit is {bytes_max} bytes. Put a file into a bucket");
+    Refusal(StatusCode::PAYLOAD_TOO_LARGE, text)
+}
+
+fn json_with_index(status: StatusCode, value: &Value, index: u64) -> HttpResponse {
+    reads::with_index(http_response::json(status, value), index, None)
 }
 
 fn unknown_route(parts: &Parts) -> Refusal {
@@ -60,6 +78,46 @@ impl From<RpcError> for Refusal {
             _ => StatusCode::BAD_REQUEST,
         };
         Refusal(status, error.with_hint())
+    }
+}
+
+impl From<locks::Refusal> for Refusal {
+    fn from(locks::Refusal { cause, text, .. }: locks::Refusal) -> Refusal {
+        match cause {
+            // Patroni knows this refusal by its status and its first words.
+            Cause::NoSession => {
+                Refusal(StatusCode::INTERNAL_SERVER_ERROR, format!("invalid session: {text}"))
+            }
+            Cause::Unmet => Refusal(StatusCode::CONFLICT, text),
+            Cause::Forbidden => Refusal(StatusCode::FORBIDDEN, text),
+            Cause::Full => Refusal(StatusCode::PAYLOAD_TOO_LARGE, text),
+            Cause::Invalid => invalid(text),
+        }
+    }
+}
+
+/// A request of a caller who is logged in.
+struct Call<'a> {
+    context: DispatchContext,
+    query: Query,
+    backend: &'a dyn Backend,
+}
+
+impl Call<'_> {
+    async fn leases(
+        &self,
+        request: LeaseCall,
+    ) -> Result<std::result::Result<LeaseAnswer, locks::Refusal>> {
+        self.context.check_user_limit()?;
+        Ok(self.backend.call_leases(self.context.call_context(), request).await?)
+    }
+
+    fn describe_agent(&self) -> Value {
+        json!({"Config": {
+            "NodeName": self.backend.node_name(),
+            "Datacenter": self.backend.datacenter(),
+            "SessionTTLMin": sessions::TTL.start().as_nanos() as u64,
+        }})
     }
 }
 
@@ -93,25 +151,21 @@ async fn log_in(
     })
 }
 
-async fn read_text(
+async fn read_body(
     connection: &AcceptedHttpConnection,
     parts: &mut Parts,
     body: &mut Incoming,
-) -> Result<String> {
+    bytes_max: usize,
+) -> Result<body::BufferedBody> {
     if let Some(encoding) = body::content_encoding(&parts.headers) {
         return Err(invalid(format!("the value is sent as {encoding}: send it as it is")));
     }
-    let read = body::read_body(body, parts, APP_VALUE_BYTES_MAX, &connection.shared.admission);
-    let read = read.await.map_err(|error| match error {
-        BodyError::TooLarge => Refusal(
-            StatusCode::PAYLOAD_TOO_LARGE,
-            format!("a value has at most {APP_VALUE_BYTES_MAX} bytes: put a file into a bucket"),
-        ),
+    let read = body::read_body(body, parts, bytes_max, &connection.shared.admission);
+    read.await.map_err(|error| match error {
+        BodyError::TooLarge => too_large(bytes_max),
         BodyError::OverBudget => Refusal(StatusCode::INTERNAL_SERVER_ERROR, "too busy".to_owned()),
         error => invalid(error.to_string()),
-    })?;
-    let text = std::str::from_utf8(&read.bytes).map(str::to_owned);
-    text.map_err(|_| invalid("the value is not UTF-8: encode it, or put it into a bucket"))
+    })
 }
 
 async fn serve(
@@ -120,36 +174,48 @@ async fn serve(
     body: &mut Incoming,
     policy: CallPolicy,
 ) -> Result<HttpResponse> {
+    let service = &connection.shared.service;
+    let ok = |value: Value| Ok(http_response::json(StatusCode::OK, &value));
     // Health checks send no token, and `/master` tells the same without one.
     if parts.method == Method::GET && parts.uri.path() == LEADER {
-        let master = connection.shared.service.master().map(|it| it.endpoint);
-        return Ok(http_response::json(StatusCode::OK, &master.unwrap_or_default().into()));
+        return ok(service.master().map(|it| it.endpoint).unwrap_or_default().into());
     }
     let query = Query::of(parts);
     query.move_token(parts);
     let context = log_in(connection, parts, policy).await?;
-    let (route, service) = (&parts.uri.path()[PREFIX.len()..], &context.shared.service);
-    query.check_supported(|| service.datacenter())?;
-    let Some(key) = route.strip_prefix("kv/").or((route == "kv").then_some("")) else {
-        let answer = match (parts.method == Method::GET, route) {
-            (true, "agent/self") => {
-                let (node, datacenter) = (service.node_name(), service.datacenter());
-                json!({"Config": {"NodeName": node, "Datacenter": datacenter}})
-            }
-            (true, "status/peers") => json!(service.voter_addresses()),
-            _ => return Err(unknown_route(parts)),
-        };
-        return Ok(http_response::json(StatusCode::OK, &answer));
-    };
-    let key = KeyName::parse(key)?;
-    let is_done = match parts.method {
-        Method::GET => return reads::get(&context, &key, &query).await,
-        Method::PUT => {
-            let text = read_text(connection, parts, body).await?;
-            writes::put(&context, &key, &query, text).await?
+    let backend = service.consul().ok_or_else(|| unknown_route(parts))?;
+    query.check_supported(|| backend.datacenter())?;
+    let (call, method, uri) =
+        (Call { context, query, backend }, parts.method.clone(), parts.uri.clone());
+    let route = &uri.path()[PREFIX.len()..];
+    let (kind, rest) = route.split_once('/').unwrap_or((route, ""));
+    match (method, kind, rest.split_once('/').unwrap_or((rest, ""))) {
+        (Method::GET, "kv", _) => call.get(&KeyName::parse(rest)?).await,
+        (Method::PUT, "kv", _) => {
+            let (key, value) = (
+                KeyName::parse(rest)?,
+                read_body(connection, parts, body, APP_VALUE_BYTES_MAX).await?,
+            );
+            ok(call.put(&key, &value.bytes).await?.into())
         }
-        Method::DELETE => writes::delete(&context, &key, &query).await?,
-        _ => return Err(unknown_route(parts)),
-    };
-    Ok(http_response::json(StatusCode::OK, &is_done.into()))
+        (Method::DELETE, "kv", _) => ok(call.delete(&KeyName::parse(rest)?).await?.into()),
+        (Method::PUT, "txn", ("", "")) => {
+            call.transact(&read_body(connection, parts, body, CALL_BYTES_MAX).await?.bytes).await
+        }
+        (Method::PUT, "session", ("create", "")) => {
+            call.create_session(&read_body(connection, parts, body, BODY_BYTES_MAX).await?.bytes)
+                .await
+        }
+        (_, "session", ("renew" | "destroy" | "info" | "node", "")) => {
+            Err(invalid("the session's id, or the node's name, is missing"))
+        }
+        (Method::PUT, "session", ("renew", id)) => call.renew_session(id).await,
+        (Method::PUT, "session", ("destroy", id)) => call.destroy_session(id).await,
+        (Method::GET, "session", ("info", id)) => call.list_sessions(Some(id), None).await,
+        (Method::GET, "session", ("node", node)) => call.list_sessions(None, Some(node)).await,
+        (Method::GET, "session", ("list", "")) => call.list_sessions(None, None).await,
+        (Method::GET, "agent", ("self", "")) => ok(call.describe_agent()),
+        (Method::GET, "status", ("peers", "")) => ok(json!(backend.voter_addresses())),
+        _ => Err(unknown_route(parts)),
+    }
 }

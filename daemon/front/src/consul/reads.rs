@@ -1,25 +1,25 @@
 //! `GET /v1/kv/KEY`.
 
-use super::Result;
-use super::request::{KeyName, Query};
-use crate::http_response::{self, HttpResponse, JSON};
-use crate::rpc::dispatch::DispatchContext;
+use super::request::KeyName;
+use super::{Call, Result};
+use crate::http_response::{self, HttpResponse, JSON, TEXT};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tiebeam_proto::keys::KeyMatch;
+use tiebeam_proto::keys::{KeyMatch, rule_of_prefix};
 
 /// A century. Go's durations overflow at 292 years.
 const AGE_MAX: Duration = Duration::from_hours(100 * 365 * 24);
 
 /// A read of keys.
 pub struct KeyQuery {
-    /// The path that the caller has spelt, not yet checked.
-    pub path: String,
+    /// The key or prefix that the caller has spelt, not yet checked.
+    pub key: String,
+    pub is_lock_key: bool,
     pub rule: KeyMatch,
     /// Without values, no secret is opened.
     pub needs_values: bool,
@@ -49,38 +49,35 @@ impl Keys {
         Keys { sorted: keys, entries_json: OnceLock::new() }
     }
 
+    pub fn to_vec(&self) -> Vec<Key> {
+        self.sorted.clone()
+    }
+
     fn entries_json(&self) -> Bytes {
-        let encode = || encode(&Vec::from_iter(self.sorted.iter().map(entry)));
-        self.entries_json.get_or_init(encode).clone()
+        self.entries_json.get_or_init(|| encode(&self.sorted)).clone()
     }
 }
 
-/// A leaf below `app`. Its text may be a secret.
-pub struct Key {
-    pub name: String,
-    pub index: u64,
-    pub text: String,
-}
-
-#[derive(Serialize)]
+/// A value or a lock key, as Consul shows it.
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Entry<'a> {
-    lock_index: u64,
-    key: &'a str,
-    flags: u64,
-    value: Option<String>,
-    create_index: u64,
-    modify_index: u64,
+pub struct Key {
+    pub lock_index: u64,
+    #[serde(rename = "Key")]
+    pub name: String,
+    pub flags: u64,
+    /// Base64, and `None` for an empty one. It may be a secret.
+    pub value: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub session: Option<String>,
+    pub create_index: u64,
+    pub modify_index: u64,
 }
 
-fn entry(Key { name, index, text }: &Key) -> Entry<'_> {
-    Entry {
-        lock_index: 0,
-        key: name,
-        flags: 0,
-        value: (!text.is_empty()).then(|| STANDARD.encode(text)),
-        create_index: *index,
-        modify_index: *index,
+impl Key {
+    pub fn new(name: String, value: &[u8], index: u64) -> Key {
+        let value = (!value.is_empty()).then(|| STANDARD.encode(value));
+        Key { name, value, create_index: index, modify_index: index, ..Key::default() }
     }
 }
 
@@ -104,46 +101,57 @@ fn json(body: Bytes) -> HttpResponse {
     http_response::with_shared_body(StatusCode::OK, JSON, body)
 }
 
-pub(super) async fn get(
-    context: &DispatchContext,
-    key: &KeyName,
-    query: &Query,
-) -> Result<HttpResponse> {
-    let has_names = query.has("keys");
-    let is_one = !has_names && !query.has("recurse");
-    if is_one {
-        key.check_not_empty()?;
+impl Call<'_> {
+    pub(super) async fn get(&self, key: &KeyName) -> Result<HttpResponse> {
+        let Call { context, query, backend } = self;
+        let has_names = query.has("keys");
+        let is_one = !has_names && !query.has("recurse");
+        if is_one {
+            key.check_not_empty()?;
+        }
+        let is_lock_key = backend.is_lock_key(&key.0);
+        let is_folder_key = is_one && key.is_folder() && !is_lock_key;
+        let asked = KeyQuery {
+            key: key.0.clone(),
+            is_lock_key,
+            rule: if is_one { KeyMatch::Key } else { rule_of_prefix(&key.0) },
+            needs_values: !has_names && !is_folder_key,
+            index: query.number("index")?.filter(|it| *it > 0),
+            wait: query.wait()?,
+            allows_stale: query.has("stale") && !query.has("consistent"),
+        };
+        context.check_user_limit()?;
+        let read = backend.read_keys(context.call_context(), asked).await??;
+        // Consul still takes this old spelling.
+        let separator = query.text("separator").or(query.text("seperator"));
+        let mut answer = match read.keys.sorted.first().filter(|_| !is_folder_key) {
+            None if !(has_names && key.0.is_empty()) => {
+                http_response::text_without_newline(StatusCode::NOT_FOUND, "")
+            }
+            Some(only) if is_one && query.has("raw") => {
+                let bytes = only.value.as_ref().and_then(|it| STANDARD.decode(it).ok());
+                http_response::with_body(StatusCode::OK, TEXT, bytes.unwrap_or_default())
+            }
+            _ if has_names => json(encode(&names(&read.keys.sorted, &key.0, separator))),
+            _ => json(read.keys.entries_json()),
+        };
+        context.charge_response_memory(answer.body_mut());
+        Ok(with_index(answer, read.index, read.age))
     }
-    let is_folder_key = is_one && key.is_folder();
-    let asked = KeyQuery {
-        path: key.path(),
-        rule: if is_one { KeyMatch::Key } else { key.prefix_rule() },
-        needs_values: !has_names && !is_folder_key,
-        index: query.number("index")?.filter(|it| *it > 0),
-        wait: query.wait()?,
-        allows_stale: query.has("stale") && !query.has("consistent"),
-    };
-    context.check_user_limit()?;
-    let read = context.shared.service.read_keys(context.call_context(), asked).await?;
-    // Consul still takes this old spelling.
-    let separator = query.text("separator").or(query.text("seperator"));
-    let mut answer = match read.keys.sorted.first().filter(|_| !is_folder_key) {
-        None if !(has_names && key.0.is_empty()) => {
-            http_response::text_without_newline(StatusCode::NOT_FOUND, "")
-        }
-        Some(only) if is_one && query.has("raw") => {
-            http_response::text_without_newline(StatusCode::OK, &only.text)
-        }
-        _ if has_names => json(encode(&names(&read.keys.sorted, &key.0, separator))),
-        _ => json(read.keys.entries_json()),
-    };
-    context.charge_response_memory(answer.body_mut());
-    let has_leader = if read.age.is_some() { "false" } else { "true" };
+}
+
+/// Adds the headers of every read.
+pub(super) fn with_index(
+    mut answer: HttpResponse,
+    index: u64,
+    age: Option<Duration>,
+) -> HttpResponse {
+    let has_leader = if age.is_some() { "false" } else { "true" };
     // This header is the only guard of consul-template against an old value.
-    let age_ms = read.age.unwrap_or_default().min(AGE_MAX).as_millis() as u64;
+    let age_ms = age.unwrap_or_default().min(AGE_MAX).as_millis() as u64;
     let headers = answer.headers_mut();
-    headers.insert("x-consul-index", read.index.into());
+    headers.insert("x-consul-index", index.into());
     headers.insert("x-consul-knownleader", HeaderValue::from_static(has_leader));
     headers.insert("x-consul-lastcontact", age_ms.into());
-    Ok(answer)
+    answer
 }

@@ -1,12 +1,14 @@
 //! The key and the parameters of a request.
 
-use super::{Result, invalid, unsupported};
+use super::{Result, invalid};
 use http::HeaderValue;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 use std::time::Duration;
-use tiebeam_proto::keys::KeyMatch;
-use tiebeam_proto::path::escape;
+use tiebeam_proto::keys::path_of_key;
+use tiebeam_proto::limits::NESTING_MAX;
 
 const WAIT_MAX: Duration = Duration::from_secs(300);
 
@@ -18,7 +20,11 @@ impl KeyName {
     pub fn parse(encoded: &str) -> Result<KeyName> {
         let text = percent_encoding::percent_decode_str(encoded).decode_utf8();
         let text = text.map_err(|_| invalid("the key is not UTF-8"))?;
-        let key = KeyName(text.strip_prefix('/').unwrap_or(&text).to_owned());
+        KeyName::new(&text)
+    }
+
+    pub fn new(text: &str) -> Result<KeyName> {
+        let key = KeyName(text.strip_prefix('/').unwrap_or(text).to_owned());
         if key.0.starts_with('/') || key.0.contains("//") {
             return Err(invalid("a name in the key is empty: leave out the doubled `/`"));
         }
@@ -33,15 +39,30 @@ impl KeyName {
         if self.0.is_empty() { Err(invalid("the key is missing: name one")) } else { Ok(()) }
     }
 
-    /// The rule by which this text matches as a prefix.
-    pub fn prefix_rule(&self) -> KeyMatch {
-        if self.is_folder() { KeyMatch::Below } else { KeyMatch::Prefix }
-    }
-
     pub fn path(&self) -> String {
-        let names = self.0.split_terminator('/');
-        names.fold("app".to_owned(), |path, name| format!("{path}/{}", escape(name)))
+        path_of_key(&self.0)
     }
+}
+
+/// Reads a body whose fields may have any case, as Go does. `None` stands for an empty body.
+pub(super) fn fields<T: DeserializeOwned>(body: &[u8]) -> Result<Option<T>> {
+    fn in_lower_case(value: Value) -> Value {
+        match value {
+            Value::Array(items) => items.into_iter().map(in_lower_case).collect(),
+            Value::Object(members) => members
+                .into_iter()
+                .map(|(name, it)| (name.to_lowercase(), in_lower_case(it)))
+                .collect(),
+            other => other,
+        }
+    }
+    if body.trim_ascii().is_empty() {
+        return Ok(None);
+    }
+    let value =
+        tiebeam_proto::json::parse(body, NESTING_MAX).map_err(|it| invalid(it.to_string()))?;
+    serde_json::from_value(in_lower_case(value))
+        .map_err(|error| invalid(format!("the body cannot be read: {error}")))
 }
 
 /// Reads a duration as Go's `time.ParseDuration` does, unless it is negative.
@@ -121,9 +142,6 @@ impl Query {
     }
 
     pub fn check_supported(&self, datacenter: impl FnOnce() -> String) -> Result<()> {
-        if self.has("acquire") || self.has("release") {
-            return Err(unsupported("locks"));
-        }
         // With any name, `key@us1` and `key@eu1` in a template would silently be one value.
         if let Some(given) = self.text("dc")
             && let own = datacenter()

@@ -4,14 +4,14 @@ use super::config_delete;
 use crate::framework::params::{Strings, params};
 use crate::shared::app_config_writes::{refuse_sealed_secret_key, setting, write_values};
 use crate::shared::config_path_permits::revealable_paths;
-use crate::shared::secret_answers;
 use crate::shared::value_jobs::{self, WritesValues};
+use crate::shared::{key_writes, secret_answers};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use tiebeam_core::job::declaration::{Declaration, Params};
+use tiebeam_core::job::declaration::{Caller, Declaration, Params};
 use tiebeam_core::job::value_access::ValueAccess;
-use tiebeam_core::{ConfigPath, ConfigTree, feature_level};
+use tiebeam_core::{ConfigPath, ConfigTree, State, feature_level};
 use tiebeam_proto::error::shown;
 use tiebeam_proto::limits::CHANGE_PATHS_MAX;
 use tiebeam_proto::{ErrorCode, FailureCause, RpcError};
@@ -28,6 +28,9 @@ params! { struct Args<'a> {
     plain: Strings<'a> = secret_answers::Args::plain;
     recheck: bool = secret_answers::Args::recheck;
     remove_secrets: bool = secret_answers::Args::remove_secrets;
+    /// treat the values as the texts of keys of Consul's API, as `config_set` does. They may then
+    /// overlap the paths of `delete`, which go first
+    as_text: bool = optional(Bool);
 }}
 
 fn parse(text: &str) -> ConfigPath {
@@ -61,6 +64,7 @@ pub(crate) static JOB: Job = Job {
             r#"{"set": {"app/web/db": "db2", "app/db/on": "db2"}, "expect": {"app/ice": 0}}"#,
         ],
         precheck: check_params,
+        state_check: check_call,
         permit_rule: "one permit must allow config_set for all paths of `set`, config_delete for \
             `delete`, and config_get for `expect`",
         since_level: feature_level::SEVERAL_PATHS,
@@ -69,6 +73,24 @@ pub(crate) static JOB: Job = Job {
     },
     run: |run| Box::pin(config_change(run)),
 };
+
+fn check_call(state: &State, caller: Caller<'_>, params: &Params) -> Result<(), RpcError> {
+    let access = Args::access(&state.config, params);
+    let mut checked = secret_answers::check_values(state, params, &access);
+    if Args::read(params).as_text {
+        if state.feature_level < feature_level::LEASES {
+            return Err(RpcError::not_in_this_version("as_text"));
+        }
+        for (path, value) in access.given() {
+            if !value.is_string() {
+                return Err(RpcError::invalid("set", "with `as_text` each value must be a string"));
+            }
+            checked = checked
+                .and_then(|()| key_writes::check_text_of_list(state, params, path, Some(value)));
+        }
+    }
+    checked.map_err(|error| key_writes::explain_secret(state, caller, params, error))
+}
 
 fn check_path(field: &str, text: &str) -> Result<ConfigPath, RpcError> {
     let path = ConfigPath::parse(text)
@@ -91,14 +113,15 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
             format!("a change has at most {CHANGE_PATHS_MAX} paths: set a map at their parent");
         return Err(RpcError::invalid("set", why));
     }
-    let mut written: Vec<ConfigPath> = Vec::new();
+    let mut written: Vec<(&str, ConfigPath)> = Vec::new();
     let set = set.map(|path| ("set", path));
     for (field, text) in set.chain(args.delete.iter().map(|path| ("delete", path))) {
         let path = check_path(field, text)?;
-        if let Some(other) = written.iter().find(|it| it.covers(&path) || path.covers(it)) {
+        let mut others = written.iter().filter(|it| !args.as_text || it.0 == field).map(|it| &it.1);
+        if let Some(other) = others.find(|it| it.covers(&path) || path.covers(it)) {
             return Err(RpcError::invalid(field, format!("{other} and {path} overlap: keep one")));
         }
-        written.push(path);
+        written.push((field, path));
     }
     for (text, revision) in args.expect.into_iter().flatten() {
         let path = check_path("expect", text)?;
@@ -127,12 +150,17 @@ async fn config_change(run: Run) -> Result<Value, JobError> {
         return Err(JobError::caused(FailureCause::IndexDiffers, conflicts.join("; ")));
     }
     access.delete.iter().try_for_each(|path| config_delete::delete(&run, path))?;
-    secret_answers::store(&run, &access, || {
-        let given = access.given();
+    let mut given = access.given();
+    let texts = given.iter().filter(|_| Args::read(run.params()).as_text);
+    let typed = texts.map(|(path, text)| key_writes::value_of_text(&run, path, Some(text)));
+    let typed = typed.collect::<Result<Vec<_>, _>>()?;
+    given.iter_mut().zip(&typed).for_each(|((_, value), typed)| *value = typed);
+    let stored = secret_answers::store(&run, &access, || {
         given.iter().try_for_each(|(_, value)| refuse_sealed_secret_key(value))?;
         write_values(&run, &setting(given.clone()), &revealable_paths(&run))?;
         let mut leaves = given.iter().filter(|(_, value)| !value.is_object());
         leaves.try_for_each(|(path, value)| run.set_number_types(path, value))
-    })?;
+    });
+    key_writes::check_size(&run, stored)?;
     Ok(json!(run.config_changes()))
 }

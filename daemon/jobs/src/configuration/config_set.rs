@@ -79,7 +79,7 @@ async fn config_set(run: Run) -> Result<Value, JobError> {
     let args = Args::read(run.params());
     let path = args.path;
     let value = if args.as_text {
-        key_writes::value_of_text(&run)?
+        key_writes::value_of_text(&run, &path, args.value)?
     } else {
         check_expected_revision(&run, &path)?;
         args.value.cloned().unwrap_or(Value::Null)

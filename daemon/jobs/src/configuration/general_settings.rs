@@ -6,6 +6,7 @@ use crate::shared::approvals;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config::general_settings::{Setting, SettingError};
+use tiebeam_core::feature_level;
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_proto::RpcError;
@@ -39,6 +40,10 @@ pub(crate) static JOB: Job = Job {
         precheck: |params| parse_setting_changes(params).map(drop),
         state_check: |state, _, params| {
             let changes = parse_setting_changes(params)?;
+            let is_early = state.feature_level < feature_level::LEASES;
+            if is_early && changes.iter().any(|(it, _)| it.section == "locks") {
+                return Err(RpcError::not_in_this_version("changes.locks"));
+            }
             let mut of_rule = changes.iter().filter(|(it, _)| it.section == approvals::SECTION);
             of_rule.try_for_each(|(Setting { section, key, .. }, value)| {
                 approvals::check_setting(state, key, value)

@@ -17,6 +17,7 @@ pub mod config_undo;
 pub mod config_wait;
 pub mod confirm_and_revert;
 pub mod general_settings;
+pub mod lock_holders;
 pub mod locks;
 mod promotion;
 mod restored_secrets;

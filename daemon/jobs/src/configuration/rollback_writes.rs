@@ -12,11 +12,13 @@ use crate::{JobError, Run};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use tiebeam_core::ConfigPath;
+use tiebeam_core::ConfigTree;
 use tiebeam_core::config::path::path;
 use tiebeam_core::config::schema_index::affected_schemas;
 use tiebeam_core::config::transaction;
 use tiebeam_core::config::tree::sealed_secret_digest;
 use tiebeam_core::job::declaration::Params;
+use tiebeam_core::leases::PREFIXES_PATH;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 
 /// Explains why the caller lacks the right to run one of `jobs`. Returns `None` if the caller may
@@ -78,6 +80,7 @@ pub(crate) fn restore_config_path(
         "ssl" if at.depth() == 1 => {
             rollback_rules::ssl_section_after_rollback(at, old, now, left_out)
         }
+        "settings" => keep_lock_prefixes(run, (at, old), left_out)?,
         "schemas" => return restore_schemas(run, at, old, now),
         "app" if has_secrets => return restore_values(run, at, old.cloned(), now),
         "app" => {
@@ -87,6 +90,24 @@ pub(crate) fn restore_config_path(
         _ => rollback_rules::value_after_rollback(at, old, now, left_out),
     };
     replace(run, at, restored, now)
+}
+
+/// Without its prefix, the next state of Terraform would enter the history in clear.
+fn keep_lock_prefixes(
+    run: &Run,
+    (at, old): (&ConfigPath, Option<&Value>),
+    left_out: &mut Vec<String>,
+) -> Result<Option<Value>, JobError> {
+    let with = |tree: ConfigTree, at: &ConfigPath, value: Option<&Value>| match value {
+        Some(value) => tree.set(at, value, 0),
+        None => tree.without_path(at, 0),
+    };
+    let prefixes = ConfigPath::from_unchecked(PREFIXES_PATH);
+    let (now, restored) = (run.config().redacted_value(&prefixes), with(run.config(), at, old)?);
+    if restored.redacted_value(&prefixes) != now {
+        left_out.push(format!("{prefixes}: is not taken back; use general_settings"));
+    }
+    Ok(with(restored, &prefixes, now.as_ref())?.redacted_value(at))
 }
 
 fn replace(

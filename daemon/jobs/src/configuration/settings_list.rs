@@ -19,9 +19,10 @@ pub(crate) static JOB: Job = Job {
         name: "settings_list",
         group: "configuration",
         summary: "List the general settings",
-        description: "Returns `{section: {key: {value, default, type, allowed, description}}}`. \
-            Use `general_settings` to change them. The settings of a single node, such as \
-            the address it listens on, are in that node's settings file.",
+        description: "Returns `{section: {key: {value, default, type, allowed, description, \
+            name}}}`. `name` is `section.key`, as messages spell it. Use `general_settings` to \
+            change them. The settings of a single node, such as the address it listens on, are \
+            in that node's settings file.",
         params: Args::PARAMS,
         examples: &["{}", r#"{"sections": ["jobs"]}"#],
         precheck: check_params,
@@ -50,7 +51,7 @@ async fn settings_list(run: Run) -> Result<Value, JobError> {
     for setting in &SETTINGS {
         if wanted.is_empty() || wanted.iter().any(|section| section == setting.section) {
             let section = listed.entry(setting.section).or_default();
-            section.insert(setting.key.to_owned(), setting.to_listing_row(&state.config));
+            section.insert(setting.key.to_owned(), setting.to_listing_row(&state));
         }
     }
     Ok(json!(listed))

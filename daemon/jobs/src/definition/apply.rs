@@ -12,6 +12,7 @@ use tiebeam_core::config::path::path;
 use tiebeam_core::config::sections::DEFINITIONS;
 use tiebeam_core::job::call_validation::{check_params, non_string_value_warnings};
 use tiebeam_core::job::declaration::Params;
+use tiebeam_core::leases::PREFIXES_PATH;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_core::{ConfigTree, State};
 use tiebeam_proto::record::ChangeOp;
@@ -201,10 +202,13 @@ impl<'a> Apply<'a> {
             }
             let at = setting.config_path();
             let given = entry.map(|it| it.fields[setting.key].clone()).filter(|it| !it.is_null());
-            let present = self.run.get_config(&at).unwrap_or_else(|| setting.default_value());
+            let default = setting.default_in(&self.run.state());
+            let present = self.run.get_config(&at).unwrap_or(default.clone());
             match given {
                 Some(value) if value != present => self.run.set_config(&at, value)?,
-                None if present != setting.default_value() => self.run.remove_config(&at)?,
+                // Programs would write values in place of their lock keys.
+                None if at.as_str() == PREFIXES_PATH => {}
+                None if present != default => self.run.remove_config(&at)?,
                 _ => {}
             }
         }

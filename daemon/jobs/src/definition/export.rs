@@ -8,6 +8,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_core::config::general_settings::SETTINGS;
+use tiebeam_core::config::keys::has_leaf;
 use tiebeam_core::config::path::path;
 use tiebeam_core::config::tree::{MapKey, TreeNode, sealed_ciphertext};
 use tiebeam_core::config::validation::BUILT_IN_GROUPS;
@@ -15,6 +16,8 @@ use tiebeam_core::job::declaration::Params;
 use tiebeam_core::job::deferred::START_WINDOW_S;
 use tiebeam_core::saved_plans::is_redacted_secret;
 use tiebeam_core::{ConfigPath, ConfigTree, State};
+use tiebeam_proto::keys::path_of_key;
+use tiebeam_proto::locks;
 
 pub(super) fn cluster(state: &State) -> Value {
     let mut definition = json!({CLUSTER_KEY: state.cluster.name});
@@ -59,6 +62,11 @@ fn settings(config: &ConfigTree) -> Params {
     for setting in SETTINGS.iter().filter(|it| it.value_in(config) != it.default_value()) {
         groups.entry(setting.section).or_insert_with(|| json!({}))[setting.key] =
             setting.value_in(config);
+    }
+    // Only an upgraded cluster has values there. A new one takes them once it has no prefix.
+    let values = config.get(&ConfigPath::from_unchecked(&path_of_key(locks::PREFIX)));
+    if values.is_some_and(|node| node.as_map().is_some() && has_leaf(node)) {
+        groups.entry("locks").or_insert_with(|| json!({"prefixes": []}));
     }
     groups
 }

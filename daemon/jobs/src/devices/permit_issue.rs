@@ -13,7 +13,7 @@ use tiebeam_core::access::permits::Permit;
 use tiebeam_core::job::declaration::{Caller, Declaration, Params};
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
-use tiebeam_core::{ConfigPath, State, feature_level};
+use tiebeam_core::{ConfigPath, State, feature_level, leases};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::selector;
 use tiebeam_proto::RpcError;
@@ -132,9 +132,13 @@ fn parse_path_permit(state: &State, params: &Params, permit: Permit) -> Result<P
     if let Some(name) = args.devices.and(Some("devices")).or(args.uses.and(Some("uses"))) {
         return Err(RpcError::invalid(name, "a permit for `paths` does not have it"));
     }
-    let jobs = [&config_path_permits::JOBS[..], &TEAM_JOBS, &DEFINITION_JOBS].concat();
+    let jobs =
+        [&config_path_permits::JOBS[..], &TEAM_JOBS, &DEFINITION_JOBS, &[leases::RIGHT]].concat();
     if permit.may.is_empty() || !permit.may.iter().all(|may| jobs.contains(&may.as_str())) {
         return Err(RpcError::invalid("may", format!("give some of {}", jobs.join(", "))));
+    }
+    if permit.allows(leases::RIGHT) && state.feature_level < feature_level::LEASES {
+        return Err(RpcError::not_in_this_version("may"));
     }
     let reveal = args.reveal;
     if reveal && !permit.allows("config_get") {

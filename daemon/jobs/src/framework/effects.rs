@@ -3,11 +3,13 @@
 
 use super::error::list_some;
 use serde_json::Value;
+use std::collections::BTreeSet;
 use tiebeam_core::State;
 use tiebeam_core::bucket_files::BucketFileChange;
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::raft_proposal::{JobFunctionResult, PlannedStateWrite};
 use tiebeam_core::saved_plans::PlanMark;
+use tiebeam_proto::locks;
 
 const NAMED_MAX: usize = 10;
 
@@ -58,6 +60,12 @@ pub(super) fn of_write(state: &State, write: &PlannedStateWrite) -> Option<Strin
         }
         PlannedStateWrite::Factor { user, sealed: None } => {
             format!("removes the second factor of {user} for good, and ends their sessions")
+        }
+        PlannedStateWrite::BreakSessions { ids, .. } => {
+            let sessions = ids.iter().filter_map(|id| state.leases.sessions.get(id.as_str()));
+            let keys = BTreeSet::from_iter(sessions.flat_map(|it| &it.keys));
+            let names = Vec::from_iter(keys.into_iter().map(|key| locks::name_of(key)));
+            format!("takes these locks from their holders: {}", list_some(&names, NAMED_MAX))
         }
         PlannedStateWrite::LockRelease { job } => format!("releases the locks of job {job}"),
         PlannedStateWrite::MarkPlan { plan, mark: PlanMark::Rejection(_) } => {

@@ -233,6 +233,11 @@ impl TimelineSource for JobHistoryTimelineSource<'_> {
         permitted.is_some_and(|paths| ConfigPath::from_unchecked(path).is_within(&paths))
     }
 
+    fn may_read_lock(&self, key: &str) -> bool {
+        let caller = self.run.caller_and_time();
+        self.state.lease_access(caller.user, caller.now).may_read(key)
+    }
+
     fn live_cluster(&self) -> Option<&dyn TimelineLiveStateSource> {
         Some(self)
     }

@@ -1,4 +1,4 @@
-//! The rules by which `config_set` and `config_delete` treat values as the keys of Consul's API.
+//! The rules by which the jobs on values treat them as the keys of Consul's API.
 //! They run inside the job, where no race passes them.
 
 use super::app_config_writes::secret_paths;
@@ -43,16 +43,27 @@ pub(crate) fn check_call(state: &State, params: &Params) -> Result<(), RpcError>
         _ if args.as_text && !args.value.is_some_and(Value::is_string) => {
             Err(RpcError::invalid("value", "with `as_text` it must be a string"))
         }
-        _ => check_text_of_list(state, params),
+        _ => check_text_of_list(state, params, args.path, args.value),
     }
 }
 
 /// The text may be stored as a list, whose items have rules of their own for likely secrets.
-fn check_text_of_list(state: &State, params: &Params) -> Result<(), RpcError> {
-    let Args { path, value, .. } = Args::read(params);
+pub(crate) fn check_text_of_list(
+    state: &State,
+    params: &Params,
+    path: ConfigPath,
+    value: Option<&Value>,
+) -> Result<(), RpcError> {
     let text = value.and_then(Value::as_str).unwrap_or_default();
     let Ok(list) = serde_json::from_str::<Vec<Value>>(text) else { return Ok(()) };
-    secret_answers::check_values(state, params, &ValueAccess::setting(path, Some(&list.into())))
+    // The call's answers for its other paths do not fit this one.
+    let mut params = params.clone();
+    for answers in ["secrets", "plain"].map(str::to_owned) {
+        let own = params.get(&answers).and_then(Value::as_array).into_iter().flatten();
+        let own = own.filter(|it| *it == path.as_str()).cloned().collect();
+        params.insert(answers, own);
+    }
+    secret_answers::check_values(state, &params, &ValueAccess::setting(path, Some(&list.into())))
 }
 
 /// A client of Consul cannot say that a value is a secret. Adds to the refusal of one whether it
@@ -63,29 +74,33 @@ pub(crate) fn explain_secret(
     params: &Params,
     error: RpcError,
 ) -> RpcError {
-    let Args { path, as_text, .. } = Args::read(params);
-    if !as_text || error.paths.is_empty() {
+    if !Args::read(params).as_text || error.paths.is_empty() {
         return error;
     }
-    let reads = |permit: &Permit| {
-        permit.allows("config_get")
-            && permit.is_valid(caller.now)
-            && paths_of_permit(permit).any(|own| own.covers(&path))
-    };
-    let permits = Vec::from_iter(state.permits.issued.iter().filter(|(_, permit)| reads(permit)));
-    let reveals = |holder: &str| permits.iter().any(|(_, it)| it.reveal && *it.to == *holder);
-    let templates = all_templates(&state.config);
-    let obstacle = if state.config.get(&path).is_some() {
-        "The key exists already".to_owned()
-    } else if let Some((id, _)) = permits.iter().find(|(_, permit)| !reveals(&permit.to)) {
-        format!("Permit {id} reads it without `reveal`")
-    } else if templates.iter().any(|(_, template)| template.depends_on_path(&path)) {
-        "A template of the nodes reads it".to_owned()
-    } else {
+    let obstacle = |path: &String| obstacle(state, caller, &ConfigPath::from_unchecked(path));
+    let Some(obstacle) = error.paths.iter().find_map(obstacle) else {
         return RpcError { cause: Some(FailureCause::NewSecret), ..error };
     };
     let message = format!("{}. {obstacle}, so it is not encrypted unasked", error.message);
     RpcError { message, ..error }
+}
+
+fn obstacle(state: &State, caller: Caller<'_>, path: &ConfigPath) -> Option<String> {
+    let reads = |permit: &Permit| {
+        permit.allows("config_get")
+            && permit.is_valid(caller.now)
+            && paths_of_permit(permit).any(|own| own.covers(path))
+    };
+    let permits = Vec::from_iter(state.permits.issued.iter().filter(|(_, permit)| reads(permit)));
+    let reveals = |holder: &str| permits.iter().any(|(_, it)| it.reveal && *it.to == *holder);
+    if state.config.get(path).is_some() {
+        return Some("The key exists already".to_owned());
+    }
+    if let Some((id, _)) = permits.iter().find(|(_, permit)| !reveals(&permit.to)) {
+        return Some(format!("Permit {id} reads it without `reveal`"));
+    }
+    let is_read = all_templates(&state.config).iter().any(|(_, it)| it.depends_on_path(path));
+    is_read.then(|| "A template of the nodes reads it".to_owned())
 }
 
 /// The paths that a call may delete: its `path`, and the neighbours that a prefix matches.
@@ -203,11 +218,16 @@ pub(crate) fn type_of_secret(run: &Run, path: &ConfigPath) -> Option<String> {
 }
 
 /// The value to store for `as_text`. A read of it gives the same text.
-pub(crate) fn value_of_text(run: &Run) -> Result<Value, JobError> {
-    let Args { path, value, .. } = Args::read(run.params());
+pub(crate) fn value_of_text(
+    run: &Run,
+    path: &ConfigPath,
+    value: Option<&Value>,
+) -> Result<Value, JobError> {
     let text = value.and_then(Value::as_str).unwrap_or_default();
-    let (revision, config) = (run.last_change_revision(&path), run.config());
-    let old = match config.get(&path).map(|node| &**node) {
+    let (revision, config, state) = (run.last_change_revision(path), run.config(), run.state());
+    // A key that this job has deleted keeps its type.
+    let stored = || state.config.get(path).filter(|node| node.as_map().is_none());
+    let old = match config.get(path).or_else(stored).map(|node| &**node) {
         Some(TreeNode::Leaf(leaf)) => Some(&leaf.value),
         Some(map) if has_leaf(map) => {
             let why = "has keys below it, so it cannot have a value: delete them first";
@@ -216,7 +236,7 @@ pub(crate) fn value_of_text(run: &Run) -> Result<Value, JobError> {
         _ => None,
     };
     check_index(run, old.and(revision))?;
-    let allowed = schema_types(run, &path);
+    let allowed = schema_types(run, path);
     let allowed = allowed.iter().map(|it| if it == "integer" { "number" } else { it.as_str() });
     let mut types = Vec::from_iter(allowed.filter(|it| !matches!(*it, "null" | "object")));
     if types.is_empty() {

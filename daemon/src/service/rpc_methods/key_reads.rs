@@ -11,9 +11,9 @@ use std::time::Duration;
 use tiebeam_core::config::keys::{self, Subtree, index_of};
 use tiebeam_core::job::declaration::Caller;
 use tiebeam_core::{ConfigPath, State};
-use tiebeam_proto::RpcError;
-use tiebeam_proto::keys::KeyMatch;
-use tiebeamd_front::consul::{KeyListing, KeyQuery};
+use tiebeam_proto::keys::{KeyMatch, path_of_key};
+use tiebeam_proto::{ErrorCode, RpcError};
+use tiebeamd_front::consul::{Key, KeyListing, KeyQuery};
 use tiebeamd_front::service_trait::RpcCallContext;
 use tokio::time::Instant;
 
@@ -54,7 +54,7 @@ impl KeyRead<'_> {
     /// A listing shows the permitted paths that match it. Without one it is refused, because a 404
     /// would start a service with a forgotten permit without its values.
     fn scope(&self, state: &State) -> Result<Scope, Refusal> {
-        let Interest { engine, call, paths, rule } = self.asked;
+        let Interest { engine, call, paths, rule, .. } = self.asked;
         let (path, user) = (&paths[0], caller_name(call));
         let whole = Scope { paths: paths.to_vec(), rule: Some(rule) };
         if rule != KeyMatch::Key {
@@ -63,21 +63,14 @@ impl KeyRead<'_> {
             }
             let caller = Caller { user, now: engine.now_for_expiry() };
             let permitted = tiebeam_jobs::paths_of_read_permits(state, caller);
-            let is_within = |own: &&ConfigPath| match rule {
-                KeyMatch::Prefix => own.as_str().starts_with(path.as_str()),
-                _ => path.covers(own),
-            };
+            let is_within = |own: &&ConfigPath| keys::is_matched(own, path, rule);
             let parts = Vec::from_iter(permitted.iter().filter(is_within).cloned());
             if !parts.is_empty() {
                 check_paths(&Interest { paths: &parts, ..self.asked }, state)?;
                 return Ok(Scope { paths: parts, rule: None });
             }
-            // Spring asks for `shop,default/` beside `shop/`, and fails on a refusal.
-            let is_extended = |own: &ConfigPath| {
-                own.depth() == path.depth() && path.as_str().starts_with(own.as_str())
-            };
             let is_empty = || !whole.matches(state).iter().any(|(_, node)| keys::has_leaf(node));
-            if permitted.iter().any(is_extended) && is_empty() {
+            if permitted.iter().any(|own| keys::extends(path, own)) && is_empty() {
                 return Ok(whole);
             }
         }
@@ -99,20 +92,58 @@ impl KeyRead<'_> {
     }
 
     /// A hash or a gap would start a service with a wrong password, so the whole read fails.
-    async fn reveal(&self, reading: &Reading, listing: &Listing) -> Result<(), RpcError> {
+    async fn reveal(
+        &self,
+        state: &State,
+        is_stale: bool,
+        listing: &Listing,
+    ) -> Result<(), RpcError> {
         let Interest { engine, call, paths, .. } = self.asked;
-        let state = &*reading.state;
+        if listing.secrets.is_empty() {
+            return Ok(());
+        }
         let mut secrets = listing.secrets.iter();
         while let Some((at, _)) = first_denial(engine, state, caller_name(call), &mut secrets, true)
         {
             secret_reveal::check_right(engine, call, state, at)?;
         }
-        if reading.is_stale {
+        if is_stale {
             return Err(RpcError::stale_secret());
         }
         secret_reveal::record_read(engine, call, &paths[0], &listing.version).await;
         Ok(())
     }
+}
+
+pub(super) fn parse_key(key: &str) -> Result<ConfigPath, RpcError> {
+    ConfigPath::parse(&path_of_key(key))
+        .map_err(|why| RpcError::invalid("key", format!("this is no key: {why}")))
+}
+
+/// The store was chosen before the read was confirmed.
+pub(super) fn check_store(state: &State, query: &KeyQuery) -> Result<(), RpcError> {
+    if state.is_lock_key(&query.key) == query.is_lock_key {
+        return Ok(());
+    }
+    Err(RpcError::new(ErrorCode::TooBusy, "the lock prefixes have just changed").hint("call again"))
+}
+
+/// For a transaction: the caller's keys that match in this State, and the paths that were read.
+pub(super) async fn read_in(
+    asked: Interest<'_>,
+    state: &State,
+    has_values: bool,
+) -> Result<(Vec<Key>, Vec<ConfigPath>), RpcError> {
+    let read = KeyRead { asked, index: None, known: OnceLock::new() };
+    let scope = check_ending(&asked, read.scope(state).map(Some))?;
+    let matches = scope.matches(state);
+    let paths = match scope.rule {
+        Some(KeyMatch::Prefix) => matches.iter().map(|(path, _)| path.clone()).collect(),
+        _ => scope.paths,
+    };
+    let listing = key_listings::build(asked.engine, state, matches, has_values)?;
+    read.reveal(state, false, &listing).await?;
+    Ok((listing.keys.to_vec(), paths))
 }
 
 /// # Errors
@@ -122,9 +153,14 @@ pub async fn read_keys(
     call: RpcCallContext,
     query: KeyQuery,
 ) -> Result<KeyListing, RpcError> {
-    let path = ConfigPath::parse(&query.path)
-        .map_err(|why| RpcError::invalid("key", format!("this is no key: {why}")))?;
-    let asked = Interest { engine: &engine, call: &call, paths: &[path], rule: query.rule };
+    let path = parse_key(&query.key)?;
+    let asked = Interest {
+        engine: &engine,
+        call: &call,
+        paths: &[path],
+        rule: query.rule,
+        lock_keys: None,
+    };
     let read = KeyRead { asked, index: query.index, known: OnceLock::new() };
     let watched = query.index.and_then(|_| read.scope(&engine.applied.state()).ok());
     let interest = watched.as_ref().map_or(asked, |Scope { paths, rule }| Interest {
@@ -146,10 +182,12 @@ pub async fn read_keys(
     let scoped = |reading: Reading| Ok((read.scope(&reading.state)?, reading));
     let (scope, reading) = check_ending(&asked, ending.and_then(|it| it.map(scoped).transpose()))?;
     let state = &*reading.state;
+    check_store(state, &query)?;
     let listing = key_listings::list(&engine, state, scope.matches(state), query.needs_values)?;
-    if !listing.secrets.is_empty() {
-        read.reveal(&reading, &listing).await?;
-    }
-    let age = reading.is_stale.then(|| engine.shared_read_index.age().unwrap_or(Duration::MAX));
-    Ok(KeyListing { index: scope.index(state), age, keys: listing.keys.clone() })
+    read.reveal(state, reading.is_stale, &listing).await?;
+    Ok(KeyListing {
+        index: scope.index(state),
+        age: reading.age(&engine),
+        keys: listing.keys.clone(),
+    })
 }

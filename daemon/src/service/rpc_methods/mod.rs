@@ -6,12 +6,15 @@
 pub mod arguments;
 mod child_job_fields;
 mod command_output;
+pub mod consul_leases;
 mod event_subscriptions;
 pub mod history_export;
 mod job_catalogue;
 mod job_history;
 mod job_lifecycle;
 pub mod key_reads;
+pub mod leases;
+pub mod lock_key_reads;
 mod login;
 mod oidc;
 pub mod openrpc_document;
@@ -19,6 +22,7 @@ mod second_factor;
 mod secret_reveal;
 mod server_report;
 mod support_bundle_pages;
+pub mod value_txn;
 mod value_watch;
 mod values;
 mod watch_rights;
@@ -90,6 +94,9 @@ pub static METHODS: &[RpcMethodDeclaration] = &[
     job_lifecycle::JOB_RESULT,
     job_lifecycle::JOB_START,
     job_lifecycle::JOB_WAIT,
+    leases::ACQUIRE,
+    leases::RELEASE,
+    leases::RENEW,
     oidc::OIDC_BEGIN,
     oidc::OIDC_FINISH,
     event_subscriptions::SUBSCRIBE,
@@ -118,7 +125,8 @@ pub async fn dispatch_call(
     name: &str,
     params: Params,
 ) -> Result<RpcResult, RpcError> {
-    let method = find_method(name).ok_or_else(|| {
+    let inner = || consul_leases::METHODS.iter().find(|method| method.name == name);
+    let method = find_method(name).or_else(inner).ok_or_else(|| {
         RpcError::new(ErrorCode::UnknownMethod, "there is no such method")
             .hint("system.listMethods lists the methods")
     })?;

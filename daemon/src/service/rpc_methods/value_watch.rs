@@ -5,9 +5,10 @@ use super::{caller_name, isolated_error, revocation};
 use crate::background::isolation;
 use crate::engine::Engine;
 use crate::state::proposer::ProposeError;
-use futures_util::future::select_all;
+use futures_util::future::{OptionFuture, select_all};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::keys::KeyMatch;
@@ -39,6 +40,8 @@ pub(super) struct Interest<'a> {
     /// There is at least one.
     pub paths: &'a [ConfigPath],
     pub rule: KeyMatch,
+    /// The lock keys with this prefix wake it too.
+    pub lock_keys: Option<&'a str>,
 }
 
 pub(super) struct Reading {
@@ -46,6 +49,13 @@ pub(super) struct Reading {
     pub is_stale: bool,
     /// `state` has all events up to this one.
     pub cursor: (u64, u32),
+}
+
+impl Reading {
+    /// For a stale reading, the time since a majority has confirmed it.
+    pub fn age(&self, engine: &Engine) -> Option<Duration> {
+        self.is_stale.then(|| engine.shared_read_index.age().unwrap_or(Duration::MAX))
+    }
 }
 
 async fn stale_state(engine: &Engine) -> Result<Arc<State>, RpcError> {
@@ -61,7 +71,7 @@ async fn stale_state(engine: &Engine) -> Result<Arc<State>, RpcError> {
 
 /// A State that has all changes from before `time`, and whether it is stale instead. This node may
 /// have been cut off without knowing it yet, so a majority confirms that.
-async fn confirm(
+pub(super) async fn confirm(
     engine: &Engine,
     consistency: Consistency,
     time: Instant,
@@ -85,7 +95,7 @@ pub(super) async fn wait_until<E: From<RpcError>, F: Future<Output = Result<bool
     until: Instant,
     is_due: impl Fn(Arc<State>) -> F,
 ) -> Result<Option<Reading>, E> {
-    let Interest { engine, call, paths, rule } = *interest;
+    let Interest { engine, call, paths, rule, lock_keys } = *interest;
     let needs_master = consistency == Consistency::Master;
     let needs_majority = consistency != Consistency::Stale;
     let begun = Instant::now();
@@ -94,6 +104,7 @@ pub(super) async fn wait_until<E: From<RpcError>, F: Future<Output = Result<bool
     let mut role = engine.role.clone();
     let watch = async {
         let mut slot = None;
+        let mut locks = lock_keys.map(|prefix| engine.applied.lock_keys.watch(prefix));
         loop {
             let cursor = engine.applied.newest_event_cursor();
             let is_over = Instant::now() >= until;
@@ -127,6 +138,7 @@ pub(super) async fn wait_until<E: From<RpcError>, F: Future<Output = Result<bool
                 // The stale answer sends the client to another node.
                 () = isolation::wait(engine), if may_become_stale => until = Instant::now(),
                 _ = select_all(changes) => {}
+                Some(()) = OptionFuture::from(locks.as_mut().map(|it| it.changed())) => {}
             }
         }
     };

@@ -217,8 +217,13 @@ async fn values(
         timeout = Duration::ZERO;
     }
     let report = query.report.take();
-    let interest =
-        Interest { engine: &engine, call: &call, paths: &query.paths, rule: KeyMatch::Key };
+    let interest = Interest {
+        engine: &engine,
+        call: &call,
+        paths: &query.paths,
+        rule: KeyMatch::Key,
+        lock_keys: None,
+    };
     let (server, turn) = report.map(|it| ReportingCall::begin(&interest, *it)).unzip();
     let server = server.as_deref();
     let watched = &WatchedValues { interest, known: &query.known, form: Form::Exact };

@@ -103,7 +103,7 @@ pub(super) async fn wait_for_other_digest(
 ) -> Result<Value, RpcError> {
     let (path, known) = parse(filter)?;
     let paths = std::slice::from_ref(&path);
-    let interest = Interest { engine, call, paths, rule: KeyMatch::Key };
+    let interest = Interest { engine, call, paths, rule: KeyMatch::Key, lock_keys: None };
     let watched = &WatchedValues { interest, known: &[Some(known)], form: Form::Canonical };
     let first_cursor = engine.applied.newest_event_cursor();
     let wait = wait_until(&watched.interest, Consistency::Master, until, |it| watched.is_due(it));

@@ -5,8 +5,8 @@ use super::record::{Record, name_in};
 use super::source::TimelineError;
 use super::subject::Subject;
 use super::{
-    config_path_timeline, file_timeline, job_timeline, named_timeline, node_timeline,
-    server_timeline, template_timeline, user_timeline,
+    config_path_timeline, file_timeline, job_timeline, lock_timeline, named_timeline,
+    node_timeline, server_timeline, template_timeline, user_timeline,
 };
 use serde_json::Value;
 use tiebeam_proto::path::covers;
@@ -116,11 +116,13 @@ pub static ALL: &[&Kind] = &[
         ..kind("freeze", "freezes")
     },
     &SERVER,
+    &LOCK,
 ];
 
 pub static PATH: Kind = Kind { report: config_path_timeline::build, ..kind("path", "") };
 pub static JOB: Kind = Kind { report: job_timeline::build, ..kind("job", "") };
 pub static SERVER: Kind = Kind { report: server_timeline::build, ..kind("server", "") };
+pub static LOCK: Kind = Kind { report: lock_timeline::build, ..kind("lock", "") };
 pub static FEED: Kind = Kind { jobs: Some("feed_"), ..kind("feed", "feeds") };
 pub static SCHEMA: Kind = kind("schema", "schemas");
 pub static SETTING: Kind = kind("setting", "settings");

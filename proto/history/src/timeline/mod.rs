@@ -12,6 +12,7 @@ mod faults;
 mod file_timeline;
 mod job_timeline;
 pub mod kinds;
+mod lock_timeline;
 mod lookup;
 mod named_timeline;
 mod node_timeline;
@@ -90,7 +91,8 @@ pub fn explain(
     let lacks_master = question.lacks_master();
     let counts = dated(&report.summary_sentence(has_running, lacks_master));
     let path = about.filter(|_| is(&kinds::PATH));
-    let is_whole_view = path.map_or(question.sees_all, |it| question.sees_changes_of(&it.name));
+    let is_whole_view =
+        path.map_or(question.sees_all, |it| question.sees_changes_of(&it.name)) || is(&kinds::LOCK);
     if !is_whole_view && !is(&kinds::JOB) {
         let is_empty = about.is_some() && report.tally.is_empty() && !has_running;
         let counts = if is_empty { dated("None concerns it.") } else { counts };

@@ -5,7 +5,7 @@ use super::query::TimelineQuery;
 use super::record::Record;
 use super::source::{TimelineError, TimelineScanFilter};
 use super::subject::Subject;
-use super::user_timeline;
+use super::{lock_timeline, user_timeline};
 use crate::index_fields::JobId;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::{Seen, narrow_changes_to_path};
@@ -59,7 +59,12 @@ impl Subject {
             Some(subject) if *subject.kind != kinds::PATH || !text.contains('/') => subject,
             outer_path => match namesakes.first() {
                 Some(first) => first.clone(),
-                None => former(question, text)?.or(outer_path).ok_or_else(|| unknown(text))?,
+                None => match former(question, text)? {
+                    None if lock_timeline::is_known(question, text)? => {
+                        Subject::new(&kinds::LOCK, text)
+                    }
+                    former => former.or(outer_path).ok_or_else(|| unknown(text))?,
+                },
             },
         };
         // A thing that exists needs no search of the whole history for deleted namesakes.

@@ -43,6 +43,8 @@ pub struct TimelineScanFilter {
     /// Selects only events of these types. An empty list selects all records except successful
     /// reads.
     pub events: &'static [&'static str],
+    /// Whether the scan may skip all but the records of taken and freed locks.
+    pub locks_only: bool,
     /// Only jobs of this name.
     pub name: Option<String>,
     /// Only jobs that involve this node.
@@ -181,6 +183,11 @@ pub trait TimelineSource {
     /// Whether a permit lets the caller read the log of this path. `scan_config_changes` then
     /// also visits the jobs of others, with only what `config_log` shows of them.
     fn may_read_log(&self, _path: &str) -> bool {
+        false
+    }
+
+    /// Whether a permit lets the caller read this lock key.
+    fn may_read_lock(&self, _key: &str) -> bool {
         false
     }
 

@@ -2,7 +2,7 @@
 
 use super::JobAccess;
 
-pub(super) const JOBS: [(&str, JobAccess); 189] = [
+pub(super) const JOBS: [(&str, JobAccess); 191] = [
     ("approval_grant", JobAccess::Everybody),
     ("approval_list", JobAccess::Everybody),
     ("approval_reject", JobAccess::Everybody),
@@ -116,6 +116,8 @@ pub(super) const JOBS: [(&str, JobAccess); 189] = [
     ("history_checkpoint", JobAccess::OrGroups(&["auditor"])),
     ("history_verify", JobAccess::Administrators),
     ("job_retention", JobAccess::Administrators),
+    ("lock_break", JobAccess::Administrators),
+    ("lock_holders", JobAccess::Administrators),
     ("lock_list", JobAccess::Administrators),
     ("lock_release", JobAccess::Administrators),
     ("log_collect", JobAccess::Administrators),

@@ -1,0 +1,68 @@
+//! What the master knows of leases beside State: their deadlines, and who waits for a lock.
+
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use tiebeam_executor::lease_timers::LeaseTimers;
+use tokio::sync::Notify;
+
+/// A ticket, a session's id, and the number of the call, because a caller may repeat one.
+type Rank = (u64, String, u64);
+
+#[derive(Default)]
+pub struct LeaseTable {
+    /// State is read while this is locked, so that the timers never get an older one.
+    pub timers: Mutex<LeaseTimers>,
+    queues: Mutex<HashMap<String, BTreeMap<Rank, Arc<Notify>>>>,
+    calls: AtomicU64,
+}
+
+/// Leaves the queue when it is dropped.
+pub struct Place<'a> {
+    table: &'a LeaseTable,
+    key: &'a str,
+    rank: Rank,
+    moved_up: Arc<Notify>,
+}
+
+impl LeaseTable {
+    pub fn enqueue<'a>(&'a self, key: &'a str, ticket: u64, id: &str) -> Place<'a> {
+        let (rank, moved_up) =
+            ((ticket, id.to_owned(), self.calls.fetch_add(1, Relaxed)), Arc::default());
+        self.queues
+            .lock()
+            .entry(key.to_owned())
+            .or_default()
+            .insert(rank.clone(), Arc::clone(&moved_up));
+        Place { table: self, key, rank, moved_up }
+    }
+
+    pub fn ahead_of(&self, key: &str, ticket: u64, id: &str) -> usize {
+        let queues = self.queues.lock();
+        queues.get(key).map_or(0, |queue| queue.range(..(ticket, id.to_owned(), 0)).count())
+    }
+
+    pub fn waiter_count(&self) -> usize {
+        self.queues.lock().values().map(BTreeMap::len).sum()
+    }
+}
+
+impl Place<'_> {
+    /// Resolves when it may have become the first.
+    pub async fn moved_up(&self) {
+        self.moved_up.notified().await;
+    }
+}
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        let mut queues = self.table.queues.lock();
+        let Some(queue) = queues.get_mut(self.key) else { return };
+        queue.remove(&self.rank);
+        match queue.first_key_value() {
+            Some((_, first)) => first.notify_one(),
+            None => drop(queues.remove(self.key)),
+        }
+    }
+}
