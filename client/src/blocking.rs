@@ -43,6 +43,32 @@ pub struct Pages {
     runtime: Arc<Runtime>,
 }
 
+/// A lock that is held: see [`crate::Lock`]. A thread renews it.
+#[derive(Debug)]
+pub struct Lock {
+    inner: crate::Lock,
+    runtime: Arc<Runtime>,
+    /// Its drop ends the thread.
+    _driver: tokio::sync::oneshot::Sender<()>,
+}
+
+impl Lock {
+    /// See [`crate::Lock::fence`].
+    pub fn fence(&self) -> u64 {
+        self.inner.fence()
+    }
+
+    /// See [`crate::Lock::is_lost`].
+    pub fn is_lost(&self) -> bool {
+        self.inner.is_lost()
+    }
+
+    /// See [`crate::Lock::release`].
+    pub fn release(self) -> Result<(), Error> {
+        self.runtime.block_on(self.inner.release())
+    }
+}
+
 impl Client {
     /// Wraps an async client.
     ///
@@ -68,6 +94,14 @@ impl Client {
 
     fn block_on<F: Future>(&self, call: F) -> F::Output {
         self.runtime.block_on(call)
+    }
+
+    /// See [`crate::Client::lock`].
+    pub fn lock(&self, name: &str, options: &crate::LockOptions) -> Result<Lock, Error> {
+        let inner = self.block_on(self.inner.lock(name, options))?;
+        let ((_driver, dropped), runtime) = (tokio::sync::oneshot::channel(), self.runtime.clone());
+        std::thread::spawn(move || runtime.block_on(dropped));
+        Ok(Lock { inner, runtime: self.runtime.clone(), _driver })
     }
 
     /// See [`crate::Client::call`].

@@ -46,6 +46,21 @@
 //! # }
 //! ```
 //!
+//! # Hold a lock
+//!
+//! ```no_run
+//! # async fn report(_fence: u64) {}
+//! # async fn demo(client: tiebeam::Client) -> Result<(), tiebeam::Error> {
+//! let lock = client.lock("report", &tiebeam::LockOptions::default()).await?;
+//! tokio::select! {
+//!     () = report(lock.fence()) => {}
+//!     () = lock.lost() => eprintln!("the lock is lost"),
+//! }
+//! lock.release().await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
 //! # Retry
 //!
 //! The client retries for 30 seconds by itself. To go on for longer, or after your program's
@@ -112,6 +127,7 @@ mod job_description;
 mod job_search;
 mod json_rpc;
 mod known_nodes;
+mod lock;
 mod master_probe;
 mod node_address;
 mod private_file;
@@ -137,6 +153,7 @@ pub use history_export::{ExportPage, HistoryCounts};
 pub use history_pages::{HistoryPage, HistoryPages};
 pub use job_description::{JobDescription, Parameter};
 pub use job_search::{JobFilter, JobSummary};
+pub use lock::{Lock, LockOptions};
 pub use secret::Secret;
 pub use start_options::StartOptions;
 pub use tiebeam_proto::{ErrorCode, FailureCause, Kind, Outcome, ResultObject, RpcError, Stage};

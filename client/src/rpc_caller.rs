@@ -88,7 +88,8 @@ impl OutgoingRpcCall<'_> {
 
     /// Whether the call only waits for something to happen, so that silence is normal.
     fn is_poll(&self) -> bool {
-        matches!(self.method, "events" | "job_wait" | values::METHOD) && !self.server_wait.is_zero()
+        matches!(self.method, "events" | "job_wait" | values::METHOD | crate::lock::ACQUIRE)
+            && !self.server_wait.is_zero()
     }
 }
 

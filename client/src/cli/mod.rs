@@ -32,6 +32,9 @@ pub fn main() -> ExitCode {
     if tiebeam_render::standalone::is_child() {
         return tiebeam_render::main();
     }
+    if let Some(status) = commands::lock::keeper::main() {
+        return status;
+    }
     // Install rustls's default crypto provider. The call fails only if one is installed already, so
     // the error is ignored.
     let _ = rustls::crypto::ring::default_provider().install_default();

@@ -197,8 +197,8 @@ fn every_command_has_golden_files_and_every_file_a_command() {
             name => expected.push(name.to_owned()),
         }
     }
-    // `config env` becomes another program, and an export is a file that no screen changes.
-    expected.retain(|name| !["config-env", "config-export"].contains(&name.as_str()));
+    // Two of these run another program, and an export is a file that no screen changes.
+    expected.retain(|name| !["config-env", "lock", "config-export"].contains(&name.as_str()));
     for name in expected {
         assert!(GOLDEN.iter().any(|(golden, _)| *golden == name), "{name} has no golden file");
     }

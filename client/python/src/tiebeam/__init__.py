@@ -24,6 +24,7 @@ from ._errors import (
     InvalidParameter,
     InvalidRequest,
     JobFailed,
+    LockLost,
     LoginFailed,
     LoginRequired,
     MemberFailure,
@@ -44,6 +45,7 @@ from ._errors import (
     Unreachable,
 )
 from ._history import AccessRecord, ExportPage, HistoryCounts, HistoryFilter, JobSummary
+from ._leases import Lock
 from ._results import (
     Event,
     Gap,
@@ -89,6 +91,8 @@ __all__ = [
     "JobResult",
     "JobSummary",
     "Jobs",
+    "Lock",
+    "LockLost",
     "Login",
     "LoginFailed",
     "LoginRequired",

@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import os
 import ssl
+import threading
 import time
 from collections.abc import AsyncIterator, Coroutine, Iterable, Iterator, Mapping
 from types import TracebackType
@@ -20,6 +21,7 @@ from ._binding import operation, stream
 from ._calls import Calls
 from ._flow import Done, Emit, Flow, advance
 from ._jobs import Jobs as Jobs
+from ._leases import Lock
 from ._names import LOOK_UP_S, AddressCache, LookUp, Post, look_up
 from ._nearby import find_cluster
 from ._pools import Pools
@@ -204,6 +206,42 @@ class Client(_BaseClient):
         """Jobs as methods."""
         return Jobs(self.exec, self.call)
 
+    @contextlib.contextmanager
+    def lock(
+        self, name: str, *, holders: int = 1, ttl: int = 30, wait: float | None = None
+    ) -> Iterator[Lock]:
+        """Holds the lock with this name during a `with` block.
+
+        It needs a permit with `lock` for `app/locks/NAME`. Nothing stops the block when the lock is
+        lost, so call `check()` between its steps.
+
+        Args:
+            name: The lock's name, such as `report`.
+            holders: How many may hold it at once.
+            ttl: The seconds in which the lock of a dead holder passes on, 10 to 120.
+            wait: The longest wait in seconds; `None`: no limit.
+
+        Raises:
+            Conflict: The wait has ended. The message names the holder.
+            LockLost: The lock was lost before the block's end.
+        """
+        lock, is_done = Lock(self._calls.protocol, name, holders, ttl), threading.Event()
+
+        def keep() -> None:
+            # The client may be closed during a renewal.
+            with contextlib.suppress(RuntimeError):
+                while (pause_s := lock._pause_s()) is not None and not is_done.wait(pause_s):
+                    self._drive(lock._renew())
+
+        self._drive(lock._acquire(wait))
+        try:
+            threading.Thread(target=keep, name=f"lock {name}", daemon=True).start()
+            yield lock
+            lock.check()
+        finally:
+            is_done.set()
+            self._drive(lock._release())
+
     def close(self) -> None:
         """Closes the connections."""
         for pool in self._pools.close():
@@ -298,6 +336,27 @@ class AsyncClient(_BaseClient):
     def jobs(self) -> Jobs[Coroutine[Any, Any, JobResult]]:
         """Jobs as methods."""
         return Jobs(self.exec)
+
+    @contextlib.asynccontextmanager
+    async def lock(
+        self, name: str, *, holders: int = 1, ttl: int = 30, wait: float | None = None
+    ) -> AsyncIterator[Lock]:
+        """As `Client.lock`, for `async with`. A task renews the lock, so do not block the loop."""
+        lock = Lock(self._calls.protocol, name, holders, ttl)
+
+        async def keep() -> None:
+            while (pause_s := lock._pause_s()) is not None:
+                await asyncio.sleep(pause_s)
+                await self._drive(lock._renew())
+
+        await self._drive(lock._acquire(wait))
+        renewals = asyncio.ensure_future(keep())
+        try:
+            yield lock
+            lock.check()
+        finally:
+            renewals.cancel()
+            await self._drive(lock._release())
 
     async def aclose(self) -> None:
         """Closes the connections."""

@@ -30,6 +30,10 @@ class LoginFailed(TiebeamError):
     """The cluster knows no such user, or the password, token or certificate is not accepted."""
 
 
+class LockLost(TiebeamError):
+    """A lock could not be renewed, or somebody has broken it. Another holder may follow soon."""
+
+
 class TransferRefused(TiebeamError):
     """An upload or download was refused. `status` is HTTP's, such as 404 for a missing file."""
 

@@ -87,12 +87,15 @@ class _EveryAccess(TypedDict):
 
 
 class AccessRecord(_EveryAccess, total=False):
-    """A login, a denial or an audited read."""
+    """A login, a denial, an audited read, or a new or lost holder of a lock."""
 
     user: str
     object: str
     token: str
     path: str
+    fence: int
+    host: str
+    reason: str
     match: dict[str, str]
 
 

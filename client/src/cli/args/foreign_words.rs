@@ -86,7 +86,7 @@ const WORDS: &[(&str, Meaning)] = &[
         "cron,cronjob",
         Tip("`tiebeam schedule add NAME --cron '0 2 * * *' --job JOB` runs a job regularly"),
     ),
-    ("lease,elect", Tip("Tiebeam has no leases or locks for applications")),
+    ("lease,elect", Tip("`tiebeam lock NAME -- COMMAND` runs a command on one server at a time")),
 ];
 
 const COMPARE: &str = "`--expect-revision NUMBER` sets the value only if nobody has changed it \

@@ -21,6 +21,7 @@ use tiebeam_proto::nearest::nearest;
 const INLINE_COMMANDS: [&str; 2] = ["exec", "start"];
 const COMMANDS_WITH_JOBS: [&str; 7] =
     ["approve", "bucket", "cluster", "file", "plugin", "render", "template"];
+const LOCK_VERBS: [&str; 5] = ["break", "holders", "list", "ls", "release"];
 /// The name under which the program behaves as `exec`.
 pub const CONFD_CLIENT: &str = "confd_client";
 
@@ -119,13 +120,16 @@ fn join_noun_and_verb(words: &mut Vec<String>, at: usize, root: &clap::Command) 
         .is_some_and(|command| command == noun || !command.starts_with(noun.as_str()));
     // The jobs `approval_…` are no typing errors of `approve`.
     let is_command = is_command && noun != "approval";
+    // Without a command to run, `lock list` names a job.
+    let is_lock_job =
+        noun == "lock" && LOCK_VERBS.contains(&&**verb) && !words.iter().any(|word| word == "--");
     // For the commands in `COMMANDS_WITH_JOBS`, a verb that is not a subcommand names a job. For
     // example, `bucket add` runs the job `bucket_add`.
     let group = root.find_subcommand(noun).filter(|_| COMMANDS_WITH_JOBS.contains(&noun.as_str()));
     // A site may have had a plug-in `render` before there was such a command.
     let group = group.filter(|_| noun != "render" || !Path::new(verb).is_file());
-    let is_job_verb =
-        group.is_some_and(|group| verb != "help" && group.find_subcommand(verb).is_none());
+    let is_job_verb = is_lock_job
+        || group.is_some_and(|group| verb != "help" && group.find_subcommand(verb).is_none());
     let has_digits = is_job_verb
         && verb.starts_with(char::is_alphabetic)
         && is_word(&verb.replace(char::is_numeric, ""));

@@ -18,6 +18,7 @@ pub mod follow;
 pub mod help;
 pub mod history;
 pub mod list_available_jobs;
+pub mod lock;
 pub mod login;
 mod login_code;
 mod machine_lines;
@@ -70,7 +71,7 @@ fn parse_and_run<C: RunnableSubcommand>(
 }
 
 /// Every command, in the order of the help text.
-pub static COMMANDS: [SubcommandEntry; 34] = [
+pub static COMMANDS: [SubcommandEntry; 35] = [
     subcommand_entry::<exec::ExecJobCommand>(),
     subcommand_entry::<start::StartJobCommand>(),
     subcommand_entry::<wait::WaitForJobCommand>(),
@@ -96,6 +97,7 @@ pub static COMMANDS: [SubcommandEntry; 34] = [
     subcommand_entry::<plugin::PluginCommand>(),
     subcommand_entry::<template::ConfigFileTemplateCommand>(),
     subcommand_entry::<render::RenderCommand>(),
+    subcommand_entry::<lock::LockCommand>(),
     subcommand_entry::<devices::DevicesCommand>(),
     subcommand_entry::<web_console::OpenWebConsoleCommand>(),
     subcommand_entry::<login::LoginCommand>(),
