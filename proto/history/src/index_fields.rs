@@ -206,7 +206,7 @@ impl HistoryRecordIndexFields {
             note: match parsed.tree {
                 Some(tree) => format!("the configuration at revision {}", tree.revision),
                 None => truncate_note(
-                    parsed.reason.or(parsed.object).or(parsed.note).unwrap_or_default(),
+                    parsed.object.or(parsed.reason).or(parsed.note).unwrap_or_default(),
                 ),
             },
             event: parsed.event.unwrap_or_default(),
