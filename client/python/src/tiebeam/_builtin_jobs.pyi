@@ -406,6 +406,7 @@ class BuiltInJobs(Generic[R]):
         plain: Sequence[Any] | None = ...,
         recheck: bool | None = ...,
         remove_secrets: bool | None = ...,
+        as_text: bool | None = ...,
     ) -> R:
         """
         Set and delete several values in one revision. Makes all of these changes below `app`, or
@@ -426,6 +427,8 @@ class BuiltInJobs(Generic[R]):
             recheck: refuse a new likely secret also at a path that an earlier call has named in
                 `plain`
             remove_secrets: let a value that replaces a map remove the secrets that it lacks
+            as_text: treat the values as the texts of keys of Consul's API, as `config_set` does.
+                They may then overlap the paths of `delete`, which go first
         """
     def config_confirm(
         self, *,
@@ -2325,6 +2328,29 @@ class BuiltInJobs(Generic[R]):
             keep_count: how many records of reads to keep
             keep_bytes: the maximum size of the history in bytes, or 0 for no cluster-wide limit
         """
+    def lock_break(
+        self, *,
+        name: str,
+    ) -> R:
+        """
+        Take the lock of an application from its holders. Stops the renewals of the lock's holders.
+        The lock passes on when they have noticed that, or when their time ends. A session of Consul
+        without a TTL ends at once. A session loses all of its locks, so you need the right `lock`
+        to each. This job needs a reason. Returns the rows of `lock_holders` for the locks that are
+        lost.
+
+        Args:
+            name: the lock, as lock_holders names it
+        """
+    def lock_holders(
+        self,
+    ) -> R:
+        """
+        Show who holds the locks of applications. Returns a list of `{name, user, host, address,
+        since, fence, ttl_s, state}`, for `tiebeam lock` and for Consul's sessions. `state` is
+        `held`, or says who has broken the lock. A `ttl_s` of 0 never ends. The holder of a permit
+        with `lock` sees the locks at its paths.
+        """
     def lock_list(
         self,
     ) -> R:
@@ -3130,8 +3156,9 @@ class BuiltInJobs(Generic[R]):
     ) -> R:
         """
         List the general settings. Returns `{section: {key: {value, default, type, allowed,
-        description}}}`. Use `general_settings` to change them. The settings of a single node, such
-        as the address it listens on, are in that node's settings file.
+        description, name}}}`. `name` is `section.key`, as messages spell it. Use `general_settings`
+        to change them. The settings of a single node, such as the address it listens on, are in
+        that node's settings file.
 
         Args:
             sections: list only these sections, such as [jobs, ssl]
