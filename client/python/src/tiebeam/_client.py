@@ -21,7 +21,7 @@ from ._binding import operation, stream
 from ._calls import Calls
 from ._flow import Done, Emit, Flow, advance
 from ._jobs import Jobs as Jobs
-from ._leases import Lock
+from ._leases import Lease, Lock
 from ._names import LOOK_UP_S, AddressCache, LookUp, Post, look_up
 from ._nearby import find_cluster
 from ._pools import Pools
@@ -225,22 +225,22 @@ class Client(_BaseClient):
             Conflict: The wait has ended. The message names the holder.
             LockLost: The lock was lost before the block's end.
         """
-        lock, is_done = Lock(self._calls.protocol, name, holders, ttl), threading.Event()
+        lease, is_done = Lease(self._calls.protocol, name, holders, ttl), threading.Event()
 
         def keep() -> None:
             # The client may be closed during a renewal.
             with contextlib.suppress(RuntimeError):
-                while (pause_s := lock._pause_s()) is not None and not is_done.wait(pause_s):
-                    self._drive(lock._renew())
+                while (pause_s := lease.pause_s()) is not None and not is_done.wait(pause_s):
+                    self._drive(lease.renew())
 
-        self._drive(lock._acquire(wait))
+        self._drive(lease.acquire(wait))
         try:
             threading.Thread(target=keep, name=f"lock {name}", daemon=True).start()
-            yield lock
+            yield (lock := Lock(lease))
             lock.check()
         finally:
             is_done.set()
-            self._drive(lock._release())
+            self._drive(lease.release())
 
     def close(self) -> None:
         """Closes the connections."""
@@ -342,21 +342,21 @@ class AsyncClient(_BaseClient):
         self, name: str, *, holders: int = 1, ttl: int = 30, wait: float | None = None
     ) -> AsyncIterator[Lock]:
         """As `Client.lock`, for `async with`. A task renews the lock, so do not block the loop."""
-        lock = Lock(self._calls.protocol, name, holders, ttl)
+        lease = Lease(self._calls.protocol, name, holders, ttl)
 
         async def keep() -> None:
-            while (pause_s := lock._pause_s()) is not None:
+            while (pause_s := lease.pause_s()) is not None:
                 await asyncio.sleep(pause_s)
-                await self._drive(lock._renew())
+                await self._drive(lease.renew())
 
-        await self._drive(lock._acquire(wait))
+        await self._drive(lease.acquire(wait))
         renewals = asyncio.ensure_future(keep())
         try:
-            yield lock
+            yield (lock := Lock(lease))
             lock.check()
         finally:
             renewals.cancel()
-            await self._drive(lock._release())
+            await self._drive(lease.release())
 
     async def aclose(self) -> None:
         """Closes the connections."""

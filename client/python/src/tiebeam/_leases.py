@@ -19,12 +19,10 @@ def _now() -> float:
     return time.monotonic() if clock is None else time.clock_gettime(clock)
 
 
-class Lock:
-    """A lock that is held."""
+class Lease:
+    """The calls and the deadline of one hold."""
 
     fence: int
-    """Higher than that of every earlier holder. A resource that remembers the highest one can
-    refuse a holder that was paused and comes back late."""
 
     def __init__(self, protocol: Protocol, name: str, holders: int, ttl: int) -> None:
         self.name, self._protocol, self._holders, self._ttl_s = name, protocol, holders, ttl
@@ -35,20 +33,16 @@ class Lock:
 
     @property
     def lost(self) -> bool:
-        """Whether the work must stop. Unless it was paused, a third of the TTL remains."""
+        """The last third of the TTL is for stopping the work."""
         if _now() >= self._renewed + self._ttl_s * 2 / 3:
             self._is_lost = True
         return self._is_lost
 
-    def check(self) -> None:
-        """Raises `LockLost` if the work must stop."""
-        if self.lost:
-            raise errors.LockLost(f"the lock {self.name} is lost")
-
     def _call(self, method: str, budget_s: float) -> Steps[Any]:
         return self._protocol.run(Call(method, [self._id], Resend.FREELY, budget_s=budget_s))
 
-    def _acquire(self, wait: float | None) -> Steps[None]:
+    def acquire(self, wait: float | None) -> Steps[None]:
+        """Raises `Conflict` if the wait ends first."""
         request = {"name": self.name, "id": self._id, "host": socket.gethostname()}
         terms = {"ttl_s": self._ttl_s, "holders": self._holders}
         ticket, end = None, float("inf") if wait is None else _now() + wait
@@ -67,11 +61,12 @@ class Lock:
             if answer["fence"] is not None and _now() <= self._renewed + self._ttl_s / 3:
                 return
 
-    def _pause_s(self) -> float | None:
+    def pause_s(self) -> float | None:
         """The time until the next renewal, or `None` if there is none."""
         return None if self.lost else max(self._renewed + self._ttl_s / 6 - _now(), _RETRY_S)
 
-    def _renew(self) -> Steps[None]:
+    def renew(self) -> Steps[None]:
+        """One attempt. A failure is repeated until the lock counts as lost."""
         sent = _now()
         try:
             is_held = yield from self._call("lease_renew", self._ttl_s / 3)
@@ -82,7 +77,8 @@ class Lock:
         else:
             self._is_lost = True
 
-    def _release(self) -> Steps[None]:
+    def release(self) -> Steps[None]:
+        """Frees the lock for the next caller."""
         budget_s = 1 if self.lost else self._ttl_s
         self._is_lost = True
         try:
@@ -90,3 +86,28 @@ class Lock:
         except errors.TiebeamError:
             # The lock passes on when its TTL ends.
             return
+
+
+class Lock:
+    """A lock that is held."""
+
+    def __init__(self, lease: Lease) -> None:
+        self._lease = lease
+
+    @property
+    def fence(self) -> int:
+        """A number that is higher than that of every earlier holder.
+
+        A resource that remembers the highest one can refuse a holder that comes back late.
+        """
+        return self._lease.fence
+
+    @property
+    def lost(self) -> bool:
+        """Whether the work must stop. Unless it was paused, a third of the TTL remains."""
+        return self._lease.lost
+
+    def check(self) -> None:
+        """Raises `LockLost` if the work must stop."""
+        if self.lost:
+            raise errors.LockLost(f"the lock {self._lease.name} is lost")
