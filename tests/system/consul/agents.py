@@ -46,21 +46,37 @@ class Answer:
         return list(zip((it["Key"] for it in entries), texts, strict=True))
 
 
+def decoded(entry):
+    return entry | {"Value": base64.b64decode(entry["Value"] or "")}
+
+
+def step(verb, key, value=None, **fields):
+    """One operation of a transaction. The value is text or bytes."""
+    if value is not None:
+        raw = value.encode() if isinstance(value, str) else value
+        fields["Value"] = base64.b64encode(raw).decode()
+    return {"KV": {"Verb": verb, "Key": key} | fields}
+
+
 class Call:
     """A request, whose answer is read only when the test asks for it."""
 
     def __init__(self, agent, method, target, body, headers):
-        self.http = http.client.HTTPSConnection(agent.address, context=agent.tls, timeout=PATIENCE)
+        self.http, self.is_kept = agent.kept or agent.connect(), bool(agent.kept)
         self.http.request(method, target, body.encode() if isinstance(body, str) else body, headers)
 
     def answer(self):
-        with contextlib.closing(self.http):
+        with contextlib.nullcontext() if self.is_kept else contextlib.closing(self.http):
             reply = self.http.getresponse()
-            return Answer(reply.status, reply.headers, reply.read().decode())
+            return Answer(
+                reply.status, reply.headers, reply.read().decode(errors="surrogateescape")
+            )
 
 
 class Agent:
     """An address and a token. In a target or an argument, `@` stands for the key `root`."""
+
+    kept = None
 
     def __init__(self, host, port, ca_file, token, root="shop"):
         self.host, self.port, self.ca_file, self.token, self.root = host, port, ca_file, token, root
@@ -72,8 +88,18 @@ class Agent:
 
     def at(self, node):
         other = copy.copy(self)
-        other.host = node.host
+        other.host, other.kept = node.host, None
         return other
+
+    def connect(self):
+        return http.client.HTTPSConnection(self.address, context=self.tls, timeout=PATIENCE)
+
+    @contextlib.contextmanager
+    def on_one_connection(self):
+        """Yields a copy that spares the handshakes, and so has one call at a time."""
+        other = copy.copy(self)
+        with contextlib.closing(self.connect()) as other.kept:
+            yield other
 
     def send(self, method, target, body=None, headers=None):
         """A target without a leading slash is a key. `headers` replace the token."""
@@ -92,6 +118,22 @@ class Agent:
 
     def pairs(self, prefix="@/"):
         return dict(self.get(f"{prefix}?recurse").pairs())
+
+    def entry(self, key):
+        """A key's fields, with `Value` as bytes. `None` if it is absent."""
+        answer = self.get(key)
+        return None if answer.status == 404 else decoded(*answer.json())
+
+    def holder(self, key):
+        return (self.entry(key) or {}).get("Session")
+
+    def session(self, **fields):
+        """A new session, which by default outlasts a test and leaves no lock delay."""
+        body = json.dumps({"TTL": "1h", "LockDelay": "0s"} | fields)
+        return self.call("PUT", "/v1/session/create", body).json()["ID"]
+
+    def txn(self, *steps):
+        return self.call("PUT", "/v1/txn", json.dumps(steps).replace("@", self.root))
 
     def environment(self):
         return {
@@ -130,6 +172,23 @@ class Tenant(Agent):
         service = Service(cluster, **{"may": WRITER, "paths": [self.path]} | permit)
         self.name, self.permit = service.name, service.permit
         super().__init__(follower(cluster).host, PORT, cluster.ca_file, service.token, self.root)
+
+
+class Locker(Tenant):
+    """A new user at a follower, who may lock only `root` and the keys below it."""
+
+    def __init__(self, cluster, root=None, **permit):
+        root = root or f"locks/shop{secrets.token_hex(4)}"
+        super().__init__(cluster, **{"may": ["lock"], "paths": [f"app/{root}"]} | permit)
+        self.root, self.path = root, f"app/{root}"
+
+
+def losses(cluster, agent):
+    """The causes for which this user has lost locks, oldest first."""
+    pages = cluster.client.history_export(user=agent.name)
+    lines = (line for page in pages for line in page.lines.splitlines())
+    records = (json.loads(line).get("record", {}) for line in lines)
+    return [it["reason"] for it in records if it.get("audit") == "lock_freed"]
 
 
 def with_policy(real, folders):

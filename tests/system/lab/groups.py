@@ -9,6 +9,7 @@ INSTALLING_FILES = ["clients/test_installed.py", "install/test_from_source.py"]
 # The long tests of these files download more than `tests/prepare` does by default.
 DOWNLOADING_FILES = [
     "as_code/test_image.py",
+    "consul/test_stores.py",
     "consul/test_tools.py",
     "databases/test_import_from_patroni.py",
     "install/test_role.py",

@@ -52,10 +52,13 @@ def installed():
 
 
 @contextlib.contextmanager
-def open_patroni(timers):
-    """Starts a cluster in memory. It takes writes after `create_table`."""
+def open_patroni(timers, consuls=()):
+    """Starts a cluster in memory. It takes writes after `create_table`.
+
+    `consuls` has each node's section `consul`, which replaces etcd.
+    """
     with shared_folder(in_memory=True) as folder:
-        cluster = PatroniCluster(folder, timers)
+        cluster = PatroniCluster(folder, timers, consuls)
         try:
             cluster.start_nodes()
             yield cluster
@@ -84,6 +87,7 @@ class PatroniNode:
         self.folder = parent / name
         self.peer_url = f"http://{self.host}:{ETCD_PEER_PORT}"
         self.daemons = []
+        self.consul = None
         self.tls_parameters = make_server_folder(self.folder, self.host)
 
     def start(self, name, *arguments):
@@ -114,14 +118,17 @@ class PatroniNode:
         return found
 
     def is_healthy(self):
-        has_etcd = _get(self.host, ETCD_CLIENT_PORT, "/health").get("health") == "true"
-        return has_etcd and _get(self.host, API_PORT, "/health").get("state") == "running"
+        if not self.consul and _get(self.host, ETCD_CLIENT_PORT, "/health").get("health") != "true":
+            return False
+        return _get(self.host, API_PORT, "/health").get("state") == "running"
 
 
 class PatroniCluster:
-    def __init__(self, folder, timers):
+    def __init__(self, folder, timers, consuls):
         self.nodes = [PatroniNode(folder, name) for name in ("n11", "n12", "n13")]
         self.uri = client_uri([node.host for node in self.nodes])
+        for node, consul in zip(self.nodes, consuls, strict=False):
+            node.consul = consul
         for node in self.nodes:
             # JSON is YAML.
             (node.folder / "patroni.yml").write_text(json.dumps(self._config(node, timers)))
@@ -132,11 +139,12 @@ class PatroniCluster:
         api = f"{node.host}:{API_PORT}"
         server = f"{node.host}:{PORT}"
         parameters = {"shared_buffers": "16MB", "unix_socket_directories": str(node.folder)}
+        etcd = {"hosts": [f"{each.host}:{ETCD_CLIENT_PORT}" for each in self.nodes]}
         return {
             "scope": "shop",
             "name": node.name,
             "restapi": {"listen": api, "connect_address": api},
-            "etcd3": {"hosts": [f"{each.host}:{ETCD_CLIENT_PORT}" for each in self.nodes]},
+            **({"consul": node.consul} if node.consul else {"etcd3": etcd}),
             "bootstrap": {"dcs": shared | timers, "initdb": initdb},
             # Patroni would otherwise use the watchdog device of the machine that runs the test.
             "watchdog": {"mode": "off"},
@@ -159,22 +167,26 @@ class PatroniCluster:
 
     def start_nodes(self):
         """Starts those that do not run."""
-        members = ",".join(f"{node.name}={node.peer_url}" for node in self.nodes)
         for node in self.nodes:
             if node.daemons:
                 continue
-            client_url = f"http://{node.host}:{ETCD_CLIENT_PORT}"
-            node.start(
-                "etcd",
-                f"--name={node.name}",
-                f"--data-dir={node.folder / 'etcd'}",
-                f"--listen-client-urls={client_url}",
-                f"--advertise-client-urls={client_url}",
-                f"--listen-peer-urls={node.peer_url}",
-                f"--initial-advertise-peer-urls={node.peer_url}",
-                f"--initial-cluster={members}",
-            )
+            if not node.consul:
+                self._start_etcd(node)
             node.start("patroni", "patroni.yml")
+
+    def _start_etcd(self, node):
+        members = ",".join(f"{each.name}={each.peer_url}" for each in self.nodes)
+        client_url = f"http://{node.host}:{ETCD_CLIENT_PORT}"
+        node.start(
+            "etcd",
+            f"--name={node.name}",
+            f"--data-dir={node.folder / 'etcd'}",
+            f"--listen-client-urls={client_url}",
+            f"--advertise-client-urls={client_url}",
+            f"--listen-peer-urls={node.peer_url}",
+            f"--initial-advertise-peer-urls={node.peer_url}",
+            f"--initial-cluster={members}",
+        )
 
     def processes(self, node):
         return processes_in(node.folder, "postgres")
