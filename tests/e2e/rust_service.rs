@@ -4,7 +4,9 @@
 use serde_json::{Value, json};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
-use tiebeam::{Client, Error, ErrorCode, EventFilter, FollowOptions, JobsFilter, StartOptions};
+use tiebeam::{
+    Client, Error, ErrorCode, EventFilter, FollowOptions, JobsFilter, LockOptions, StartOptions,
+};
 use tiebeam_testkit::{PATIENCE, eventually};
 use tiebeam_tests::{Options, TestNode, gauge};
 use tokio::runtime::Runtime;
@@ -172,4 +174,29 @@ fn follow_values_merges_reveals_waits_and_starts_from_its_cache() {
     let refusal = finish(&runtime, stream.next()).unwrap_err();
     assert_eq!(refusal.code(), Some(ErrorCode::LoginRequired), "{refusal}");
     assert!(!cache.exists());
+}
+
+#[test]
+fn a_guard_renews_its_lock_until_it_is_dropped_or_broken() {
+    let node = TestNode::start(Options::default());
+    let (runtime, client) = (Runtime::new().unwrap(), connect(&node));
+    let builder = Client::builder().url(&node.url).ca_file(&node.ca_file).retry_for(PATIENCE);
+    let blocking = builder.token_file(node.folder.join("token")).build().unwrap();
+    let blocking = tiebeam::blocking::Client::new(blocking).unwrap();
+    let short = LockOptions { ttl: Duration::from_secs(10), wait: Some(PATIENCE), holders: 1 };
+    let kept = blocking.lock("kept", &short).unwrap();
+    let dropped = finish(&runtime, client.lock("dropped", &short)).unwrap().fence();
+
+    let next = finish(&runtime, client.lock("dropped", &short)).unwrap();
+    assert!(next.fence() > dropped && dropped > kept.fence() && !kept.is_lost());
+    let at_once = LockOptions { wait: Some(Duration::ZERO), ..short };
+    let refused = finish(&runtime, client.lock("kept", &at_once)).unwrap_err();
+    assert_eq!(refused.code(), Some(ErrorCode::Conflict));
+    kept.release().unwrap();
+    finish(&runtime, client.lock("kept", &at_once)).unwrap();
+
+    let options = StartOptions { reason: Some("it hangs".into()), ..StartOptions::default() };
+    finish(&runtime, client.run("lock_break", json!({"name": "dropped"}), &options)).unwrap();
+    finish(&runtime, next.lost());
+    assert!(next.is_lost());
 }

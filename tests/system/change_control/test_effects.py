@@ -18,8 +18,8 @@ from lab.totp import enrol
 pytestmark = pytest.mark.long
 # A job with such a word in its name or its summary must be in `SAYS` or in `NOT_TAKING`.
 TAKES_AWAY = re.compile(
-    r"\b(abort|cancel|delete|demote|empty|end|reboot|reject|release|remove|replace|reset|restart"
-    r"|restore|revert|revoke|rollback|rotate|stop|suspend|undo)\b"
+    r"\b(abort|break|cancel|delete|demote|empty|end|reboot|reject|release|remove|replace|reset"
+    r"|restart|restore|revert|revoke|rollback|rotate|stop|suspend|undo)\b"
 )
 # These only add.
 NOT_TAKING = {"firmware_snapshot_create", "template_release"}
@@ -75,6 +75,7 @@ SAYS = {
     "firmware_update": '"target": "BIOS", "to": "1.15.2", "why": "the machine will be restarted"',
     "group_delete": "remove groups/operators",
     "job_retention": "it deletes the records beyond these limits for good",
+    "lock_break": "it takes these locks from their holders: report",
     "lock_release": "it releases the locks of job ",
     "master_change": "it replaces the master",
     "node_demote": "it takes the vote from the node 13",
@@ -218,10 +219,12 @@ def test_each_dry_run_says_what_goes(site):
     set_up_devices(examples, site.machines)
     set_up_databases(examples, site.shop)
     examples.override("service_restart", "service_stop", service=UNIT)
-    later = ("db_import", "lock_release", "approval_reject")
+    later = ("db_import", "lock_break", "lock_release", "approval_reject")
     said = {job: said_by(examples, job) for job in SAYS if job not in later}
     site.shop.exec("db_stop").check()
     said["db_import"] = said_by(examples, "db_import")
+    with cluster.client.lock("report", ttl=120):
+        said["lock_break"] = said_by(examples, "lock_break")
     said["lock_release"] = leave_a_lock_in_doubt(examples, cluster)
     Rule(cluster).turn_on()
     planned = plan(cluster.client, "config_set", {"path": "app/asked", "value": 1})

@@ -328,6 +328,17 @@ def test_locks_in_doubt(examples, cluster):
         silent.resume()
 
 
+@covers("lock_break")
+@holds("lock_holders")
+def test_the_lock_of_an_application(examples, cluster):
+    examples.reason = "it hangs"
+    examples.observe = lambda: cluster.output("lock_holders")
+    request = {"name": "report", "id": "0" * 16, "ttl_s": 120, "holders": 1, "host": "web1"}
+    cluster.client.call("lease_acquire", [request])
+    examples.read("lock_holders", until=bool)
+    examples.change("lock_break")
+
+
 @covers("firmware_image_set", "firmware_image_delete", "firmware_snapshot_delete")
 def test_firmware(tmp_path):
     with open_site(tmp_path) as site:

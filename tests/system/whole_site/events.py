@@ -15,7 +15,7 @@ from lab.late_link import behind_relay
 from lab.time_limits import time_limit
 from whole_site import harmless, operator, oracle
 from whole_site.clients import waiting_clients
-from whole_site.site import BUCKET, MARKER, eventually
+from whole_site.site import BUCKET, DEADLINE, MARKER, eventually
 
 # Clients give up a dead connection after about 5 s. This counts from the next master's first write.
 CLIENT_SECONDS = 10
@@ -135,13 +135,19 @@ def node_dies(site, moment, dice):
 
 
 def master_is_killed(site, moment, dice):
-    """Only the daemon dies. Its commands and its database run on."""
-    master = site.cluster.master()
-    with moment:
-        master.kill9()
-    site.say(f"    {master.name} is killed")
-    site.upload()
-    oracle.expect(site, oracle.service, oracle.feed)
+    """Only the daemon dies. Its commands, its database and the holder of a lock run on."""
+    master, client, name = site.cluster.master(), site.cluster.client, site.unique("report")
+    # After a restore, no lock is granted for two minutes.
+    with client.lock(name, ttl=60, wait=DEADLINE) as lock:
+        with moment:
+            master.kill9()
+        site.say(f"    {master.name} is killed")
+        site.upload()
+        oracle.expect(site, oracle.service, oracle.feed)
+        site.explains(f"lock:{name}", "is held by admin", f"fence {lock.fence}")
+        assert [it["fence"] for it in site.read("lock_holders")] == [lock.fence]
+    with client.lock(name, wait=DEADLINE) as successor:
+        assert successor.fence > lock.fence
     oracle.expect_an_honest_status(site, dice)
     _catches_up(site, master)
 
