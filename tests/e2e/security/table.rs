@@ -15,6 +15,7 @@ use job_rows::JOBS;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fmt::Write;
+use std::sync::atomic::{AtomicU32, Ordering};
 use tiebeam_tests::{Login, Options, TestNode};
 
 /// The access rule of a method.
@@ -75,6 +76,13 @@ impl AccessResult {
 /// `admin`.
 type MethodRow = (&'static str, MethodAccess, fn(&str) -> Value);
 
+/// A session's id belongs to the first user who gives it, so no two calls may share one.
+fn unused_lock() -> Value {
+    static CALLS: AtomicU32 = AtomicU32::new(0);
+    let id = format!("{:016}", CALLS.fetch_add(1, Ordering::Relaxed));
+    json!([{"name": format!("report-{id}"), "id": id, "ttl_s": 10, "holders": 1}])
+}
+
 const METHODS: [MethodRow; 37] = [
     ("console_code", MethodAccess::LoggedIn, |_| json!([])),
     ("console_value", MethodAccess::LoggedIn, |_| json!(["80"])),
@@ -93,11 +101,7 @@ const METHODS: [MethodRow; 37] = [
     ("job_result", MethodAccess::SeesJob, |job| json!([job])),
     ("job_start", MethodAccess::LoggedIn, |_| json!(["node_list"])),
     ("job_wait", MethodAccess::SeesJob, |job| json!([job, 0])),
-    (
-        "lease_acquire",
-        MethodAccess::Administrators,
-        |_| json!([{"name": "report", "id": "0123456789abcdef", "ttl_s": 10, "holders": 1}]),
-    ),
+    ("lease_acquire", MethodAccess::Administrators, |_| unused_lock()),
     ("lease_release", MethodAccess::LoggedIn, |_| json!(["none"])),
     ("lease_renew", MethodAccess::LoggedIn, |_| json!(["none"])),
     ("oidc_begin", MethodAccess::Everybody, |_| json!([])),
