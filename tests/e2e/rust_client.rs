@@ -100,6 +100,11 @@ fn values_and_outputs_are_serde_types() {
     assert!(matches!(client.output::<Value>("config_get", params, &options), Err(Error::Job(_))));
 }
 
+async fn report(fence: u64) {
+    tokio::task::yield_now().await;
+    assert!(fence > 0);
+}
+
 async fn front_page(client: &tiebeam::Client) -> Result<(), Error> {
     let params = json!({"path": "app/web/port", "value": 8080});
     let change = client.run("config_set", params, &StartOptions::default()).await?;
@@ -109,6 +114,13 @@ async fn front_page(client: &tiebeam::Client) -> Result<(), Error> {
     assert_eq!(port.next().await?, 8080);
     client.config_set("app/web/port", 8443, &StartOptions::default()).await?;
     assert_eq!(port.next().await?, 8443);
+
+    let lock = client.lock("report", &tiebeam::LockOptions::default()).await?;
+    tokio::select! {
+        () = report(lock.fence()) => {}
+        () = lock.lost() => eprintln!("the lock is lost"),
+    }
+    lock.release().await?;
 
     let options = StartOptions { request_id: Some("deploy-4711".into()), ..Default::default() };
     let params = json!({"path": "app/web/release", "value": 4711});
