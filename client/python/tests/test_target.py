@@ -122,7 +122,8 @@ def test_both_clients_have_the_same_operations() -> None:
         assert inspect.getdoc(plain)
         streams = ["history", "job_history", "access_history", "history_export", "events"]
         streams += ["follow_values"]
-        assert inspect.iscoroutinefunction(awaitable) is (name not in streams)
+        context_managers = ["lock"]
+        assert inspect.iscoroutinefunction(awaitable) is (name not in streams + context_managers)
 
 
 def test_jobs_have_no_private_names(authority: Authority) -> None:

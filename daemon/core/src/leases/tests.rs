@@ -282,5 +282,6 @@ fn a_broken_session_can_still_release() {
     site.with("shop", Verb::Lock, "a").unwrap();
     site.state.leases.break_session("a", "admin");
     site.with("shop", Verb::Unlock, "a").unwrap();
-    site.acquire("mate", "b", 1).unwrap();
+    site.session("mate", "b", 0, false);
+    site.with("mate", Verb::Lock, "b").unwrap();
 }
