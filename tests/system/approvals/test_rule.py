@@ -95,7 +95,7 @@ def test_alone_only_the_examples_of_the_exceptions_pass(cluster, admin):
         for example in job.examples if job.kind != "read" else []:
             try:
                 # If the rule missed an example, that job would still never begin.
-                admin.cancel(admin.start(job.name, example, not_before=in_hours(1)))
+                admin.cancel(admin.start(job.name, example, not_before=in_hours(1), reason="CHG"))
                 passed.add(job.name)
             except tiebeam.RpcError as error:
                 (refused if REFUSAL in str(error) else passed).add(job.name)

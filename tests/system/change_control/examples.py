@@ -94,16 +94,19 @@ class Examples:
         for job in jobs.split():
             self.read(job)
 
-    def change(self, job, has_effect=None):
+    def change(self, job, has_effect=None, outside=()):
         """Applies one of two plans, which makes the other stale unless the diff is empty.
 
         With an empty diff, `has_effect(result)` must hold, or else `observe()` must change.
+        `outside` names the paths of the diff that are no part of the configuration.
         """
         planned, spare = self._plan(job), self._plan(job)
         config, observed = self._state()
         result = self._apply(job, planned).check()
         compare(job, result.output)
         diff, change = planned.plan["diff"], self.client.info(result.job_id).get("change", [])
+        assert set(outside) <= {each["path"] for each in diff}, f"{job}: {diff}"
+        diff = [each for each in diff if each["path"] not in outside]
         self._expect(job, "the change", _comparable(change), _comparable(diff))
         self._expect(job, "the configuration", self._state()[0], _patched(config, change))
         self.coverage.applied.add(job)

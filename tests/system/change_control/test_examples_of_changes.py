@@ -336,7 +336,10 @@ def test_the_lock_of_an_application(examples, cluster):
     request = {"name": "report", "id": "0" * 16, "ttl_s": 120, "holders": 1, "host": "web1"}
     cluster.client.call("lease_acquire", [request])
     examples.read("lock_holders", until=bool)
-    examples.change("lock_break")
+    with examples.stale("lock_break"):
+        cluster.client.call("lease_release", [request["id"]])
+        cluster.client.call("lease_acquire", [request | {"id": "1" * 16}])
+    examples.change("lock_break", outside=["locks/report"])
 
 
 @covers("firmware_image_set", "firmware_image_delete", "firmware_snapshot_delete")
