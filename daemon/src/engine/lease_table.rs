@@ -4,8 +4,9 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use tiebeam_core::leases::{LeaseProposal, LeaseResult};
 use tiebeam_executor::lease_timers::LeaseTimers;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 
 /// A ticket, a session's id, and the number of the call, because a caller may repeat one.
 type Rank = (u64, String, u64);
@@ -14,8 +15,20 @@ type Rank = (u64, String, u64);
 pub struct LeaseTable {
     /// State is read while this is locked, so that the timers never get an older one.
     pub timers: Mutex<LeaseTimers>,
-    queues: Mutex<HashMap<String, BTreeMap<Rank, Arc<Notify>>>>,
+    queues: Mutex<HashMap<String, BTreeMap<Rank, Arc<Waiting>>>>,
     calls: AtomicU64,
+}
+
+/// A waiter's step, which a release proposes right behind its own, so that both share one commit.
+pub struct Offer {
+    pub proposal: LeaseProposal,
+    pub result: oneshot::Sender<LeaseResult>,
+}
+
+#[derive(Default)]
+struct Waiting {
+    moved_up: Notify,
+    offer: Mutex<Option<Offer>>,
 }
 
 /// Leaves the queue when it is dropped.
@@ -23,24 +36,29 @@ pub struct Place<'a> {
     table: &'a LeaseTable,
     key: &'a str,
     rank: Rank,
-    moved_up: Arc<Notify>,
+    waiting: Arc<Waiting>,
 }
 
 impl LeaseTable {
     pub fn enqueue<'a>(&'a self, key: &'a str, ticket: u64, id: &str) -> Place<'a> {
-        let (rank, moved_up) =
+        let (rank, waiting) =
             ((ticket, id.to_owned(), self.calls.fetch_add(1, Relaxed)), Arc::default());
         self.queues
             .lock()
             .entry(key.to_owned())
             .or_default()
-            .insert(rank.clone(), Arc::clone(&moved_up));
-        Place { table: self, key, rank, moved_up }
+            .insert(rank.clone(), Arc::clone(&waiting));
+        Place { table: self, key, rank, waiting }
     }
 
     pub fn ahead_of(&self, key: &str, ticket: u64, id: &str) -> usize {
         let queues = self.queues.lock();
         queues.get(key).map_or(0, |queue| queue.range(..(ticket, id.to_owned(), 0)).count())
+    }
+
+    /// The offer of the first in the queue. Whoever takes it must propose it, or drop it.
+    pub fn take_offer(&self, key: &str) -> Option<Offer> {
+        self.queues.lock().get(key)?.first_key_value()?.1.offer.lock().take()
     }
 
     pub fn waiter_count(&self) -> usize {
@@ -51,7 +69,20 @@ impl LeaseTable {
 impl Place<'_> {
     /// Resolves when it may have become the first.
     pub async fn moved_up(&self) {
-        self.moved_up.notified().await;
+        self.waiting.moved_up.notified().await;
+    }
+
+    /// Offers the step while `sleep` lasts. If a release has proposed it, also returns its result.
+    pub async fn offer_during<T>(
+        &self,
+        proposal: LeaseProposal,
+        sleep: impl Future<Output = T>,
+    ) -> (T, Option<LeaseResult>) {
+        let (result, proposed) = oneshot::channel();
+        *self.waiting.offer.lock() = Some(Offer { proposal, result });
+        let woken = sleep.await;
+        *self.waiting.offer.lock() = None;
+        (woken, proposed.await.ok())
     }
 }
 
@@ -61,7 +92,7 @@ impl Drop for Place<'_> {
         let Some(queue) = queues.get_mut(self.key) else { return };
         queue.remove(&self.rank);
         match queue.first_key_value() {
-            Some((_, first)) => first.notify_one(),
+            Some((_, first)) => first.moved_up.notify_one(),
             None => drop(queues.remove(self.key)),
         }
     }

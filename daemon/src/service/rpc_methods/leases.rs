@@ -5,13 +5,14 @@ use super::value_watch::{Consistency, confirm};
 use super::{RpcLoginRequirement, RpcMethodDeclaration, caller_name, interruption, tree};
 use crate::auth::AccessDetails;
 use crate::engine::Engine;
+use crate::engine::lease_table::Offer;
 use crate::pipeline::submit::format_request_source;
 use crate::state::proposer::ProposeError;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_core::leases::{LeaseProposal, LeaseResult, RIGHT, Session, Step, is_prefix};
+use tiebeam_core::leases::{LeaseProposal, LeaseResult, RIGHT, Session, Shown, Step, is_prefix};
 use tiebeam_core::{ApplyResult, Body, State, feature_level};
 use tiebeam_proto::limits::{LOCK_TTL_S, SESSIONS_MAX, WAIT_SECONDS};
 use tiebeam_proto::locks::{Cause, LockAnswer, LockRequest, Refusal, Terms, key_of};
@@ -51,13 +52,7 @@ pub(super) const RELEASE: RpcMethodDeclaration = RpcMethodDeclaration {
     arguments: &["id"],
     signatures: &[&["boolean", "string"]],
     help: "lease_release(id): frees the lock, if it is still held. Returns true",
-    run: |engine, call, arguments| {
-        tree(async move {
-            let id = arguments.required_string(0)?.to_owned();
-            run_step(&engine, &call, Step::Release { id }).await?.map_err(to_error)?;
-            Ok(true.into())
-        })
-    },
+    run: |engine, call, arguments| tree(release(engine, call, arguments)),
 };
 
 fn to_error(refusal: Refusal) -> RpcError {
@@ -117,14 +112,41 @@ pub(super) async fn run_step(
     {
         return Ok(result.map_err(|refusal| audited(engine, call, refusal)));
     }
+    Ok(propose(engine, proposal).await?.map_err(|refusal| audited(engine, call, refusal)))
+}
+
+async fn propose(engine: &Engine, proposal: LeaseProposal) -> Result<LeaseResult, RpcError> {
     let is_repeatable = !matches!(proposal.step, Step::Create { .. } | Step::Transact(_));
     match engine.proposer.propose(Body::Lease(Box::new(proposal))).await {
         Ok(ApplyResult::Lease(result)) => Ok(result),
-        Ok(_) => {
-            Err(RpcError::new(ErrorCode::Internal, "the log gave an answer that does not fit"))
-        }
+        Ok(_) => Err(unfit_answer()),
         Err(error) => Err(RpcError { hint: None, ..error.to_rpc_error(is_repeatable) }),
     }
+}
+
+fn unfit_answer() -> RpcError {
+    RpcError::new(ErrorCode::Internal, "the log gave an answer that does not fit")
+}
+
+async fn release(
+    engine: Arc<Engine>,
+    call: RpcCallContext,
+    arguments: RpcArguments,
+) -> Result<Value, RpcError> {
+    let id = arguments.required_string(0)?.to_owned();
+    let session = engine.applied.state().leases.sessions.get(id.as_str()).cloned();
+    let own = session.filter(|it| it.is_native && *it.user == *caller_name(&call));
+    let next = own.and_then(|it| engine.leases.take_offer(it.keys.iter().next()?));
+    let pass_on = async {
+        let Some(Offer { proposal, result }) = next else { return };
+        // Without a result, the waiter looks for itself.
+        if let Ok(applied) = propose(&engine, proposal).await {
+            drop(result.send(applied));
+        }
+    };
+    let released = run_step(&engine, &call, Step::Release { id });
+    futures_util::future::join(released, pass_on).await.0?.map_err(to_error)?;
+    Ok(true.into())
 }
 
 /// Each kind of session is renewed only by its own kind of client.
@@ -179,25 +201,36 @@ struct Waiter<'a> {
 }
 
 impl Waiter<'_> {
-    /// Returns the fence, or what is in the way.
-    async fn try_once(&self) -> Result<Result<u64, String>, RpcError> {
-        let Waiter { engine, call, lock, key, ticket } = *self;
+    fn proposal(&self) -> LeaseProposal {
+        let Waiter { call, lock, key, .. } = *self;
         let (id, slots) = (lock.id.clone(), lock.holders);
         let terms =
             Terms { host: lock.host.clone(), ttl_ms: 1000 * lock.ttl_s, ..Terms::default() };
-        let step = Step::Acquire { id, terms, key: key.to_owned(), slots };
-        let state = engine.applied.state();
+        proposal(call, Step::Acquire { id, terms, key: key.to_owned(), slots })
+    }
+
+    fn fence_in(&self, shown: &[Shown]) -> Result<u64, RpcError> {
+        let mut holders = shown.iter().flat_map(|it| &it.key.holders);
+        holders.find(|it| *it.session == *self.lock.id).map(|it| it.fence).ok_or_else(unfit_answer)
+    }
+
+    /// Returns the fence, or what is in the way.
+    async fn try_once(&self) -> Result<Result<u64, String>, RpcError> {
+        let Waiter { engine, call, lock, key, ticket } = *self;
+        let (state, proposal) = (engine.applied.state(), self.proposal());
+        check_level(&state)?;
         let was_held = state.leases.sessions.contains_key(lock.id.as_str());
-        match without_entry(engine, &state, &proposal(call, step.clone())) {
-            Some(Err(refusal)) if refusal.cause == Cause::Unmet => return Ok(Err(refusal.text)),
+        let result = match without_entry(engine, &state, &proposal) {
+            Some(Err(refusal)) if refusal.cause == Cause::Unmet => Err(refusal),
+            Some(_) => run_step(engine, call, proposal.step).await?,
             None if engine.leases.ahead_of(key, ticket, &lock.id)
-                >= state.leases.free_slots(key, slots).unwrap_or(0) =>
+                >= state.leases.free_slots(key, lock.holders).unwrap_or(0) =>
             {
                 return Ok(Err(format!("another caller is taking {}", lock.name)));
             }
-            _ => {}
-        }
-        let shown = match run_step(engine, call, step).await? {
+            None => propose(engine, proposal).await?.map_err(|it| audited(engine, call, it)),
+        };
+        let shown = match result {
             Err(refusal) if refusal.cause == Cause::Unmet => return Ok(Err(refusal.text)),
             result => result.map_err(to_error)?,
         };
@@ -205,9 +238,7 @@ impl Waiter<'_> {
         if was_held && let Err(refusal) = renew(engine, call, &lock.id, true).await? {
             return Err(to_error(refusal));
         }
-        let mut holders = shown.iter().flat_map(|it| &it.key.holders);
-        let own = holders.find(|it| *it.session == *lock.id);
-        Ok(own.map(|it| it.fence).ok_or_else(String::new))
+        self.fence_in(&shown).map(Ok)
     }
 
     /// Only the first in the queue watches the key, so a release wakes one waiter.
@@ -232,16 +263,21 @@ impl Waiter<'_> {
             }
             let not_master = || Err(ProposeError::NotMaster.to_rpc_error(true));
             let is_first = engine.leases.ahead_of(key, ticket, &lock.id) == 0;
-            tokio::select! {
-                () = changes.changed(), if is_first => {}
-                () = place.moved_up() => {}
-                () = tokio::time::sleep_until(until) => {}
-                _ = role.wait_for(|role| !role.leads) => return not_master(),
-                () = call.stop.cancelled() => return not_master(),
-                ended = interruption(engine, call) => {
-                    ended?;
-                    return Err(RpcError::new(ErrorCode::LoginRequired, "the login has ended"));
+            let sleep = async {
+                tokio::select! {
+                    () = changes.changed(), if is_first => Ok(()),
+                    () = place.moved_up() => Ok(()),
+                    () = tokio::time::sleep_until(until) => Ok(()),
+                    _ = role.wait_for(|role| !role.leads) => not_master(),
+                    () = call.stop.cancelled() => not_master(),
+                    ended = interruption(engine, call) => ended.and_then(|_| {
+                        Err(RpcError::new(ErrorCode::LoginRequired, "the login has ended"))
+                    }),
                 }
+            };
+            match place.offer_during(self.proposal(), sleep).await {
+                (_, Some(Ok(shown))) => return self.fence_in(&shown).map(Ok),
+                (woken, _) => woken?,
             }
         }
     }
