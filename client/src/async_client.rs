@@ -292,8 +292,7 @@ impl Client {
         let left = |most| within.map_or(most, |w| w.saturating_sub(started.elapsed()).min(most));
         loop {
             let wait = left(LONG_POLL_MAX);
-            let seconds = wait.as_secs() + u64::from(wait.subsec_nanos() > 0);
-            let call = json!([job, seconds]);
+            let call = json!([job, wait.as_secs_f64()]);
             let began = Instant::now();
             let reply = self.call_long_poll("job_wait", call, true, wait).await?;
             let done: bool = parse_reply("job_wait", reply)?;
