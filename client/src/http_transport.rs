@@ -22,8 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_proto::sign_on;
 
-/// Size limit of a response. A full configuration is up to 4 MiB, and a page of records a few times
-/// that.
+/// Size limit of a response. The largest is the record of a change with the largest diff.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// A body up to this size fits into the receive window of a node that does not read.
 const SMALL_BYTES_MAX: usize = 16 << 10;

@@ -26,6 +26,7 @@ pub mod path;
 pub mod pem;
 #[doc(hidden)]
 pub mod phrases;
+pub mod pieces;
 pub mod placeholders;
 pub mod plugin;
 pub mod proof;

@@ -5,8 +5,8 @@ use std::time::Duration;
 /// Maximum bytes of a WebSocket's message, of an alert, and of the parameters of most jobs. It
 /// easily fits a configuration value of 512 KiB or a certificate chain.
 pub const BODY_BYTES_MAX: usize = 1 << 20;
-/// Maximum bytes of an RPC's body. It fits a whole configuration, also with spaces and escapes.
-pub const CALL_BYTES_MAX: usize = 2 * CONFIG_LIMITS.1;
+/// Maximum bytes of an RPC's body.
+pub const CALL_BYTES_MAX: usize = 8 << 20;
 /// The bytes of an RPC's body that are read before its login is checked. Parsed, they take at most
 /// 20 MiB of memory.
 pub const CALL_BYTES_UNVERIFIED: usize = 256 << 10;
@@ -17,8 +17,8 @@ pub const NESTING_MAX: usize = 64;
 /// takes 32 bytes of memory and an object 600. Without this limit, a body of 1 MiB of tiny objects
 /// would take 80 MiB of memory, and with it at most 20 MiB.
 pub const VALUES_MAX: usize = 128 << 10;
-/// [`VALUES_MAX`] for an RPC's body: a whole configuration with 8 bytes for each value.
-pub const CALL_VALUES_MAX: usize = CONFIG_LIMITS.1 / 8;
+/// [`VALUES_MAX`] for an RPC's body.
+pub const CALL_VALUES_MAX: usize = 512 << 10;
 /// The largest output that the record of a read by `job_exec` keeps.
 pub const READ_OUTPUT_KEPT_MAX: usize = 16 << 10;
 /// The record of a refused change keeps values or a definition up to this size.
@@ -79,7 +79,19 @@ pub const REPLANS_MAX: u32 = 5;
 pub const EVENTS_MAX: usize = 100_000;
 /// Maximum bytes of one configuration value outside `app`, maximum bytes of the tree, and maximum
 /// depth of the tree.
-pub const CONFIG_LIMITS: (usize, usize, usize) = (64 << 10, 4 << 20, 32);
+pub const CONFIG_LIMITS: (usize, usize, usize) = (64 << 10, 64 << 20, 32);
+/// A configuration up to this size may have any number of values. Below feature level 25 it is the
+/// limit.
+pub const SMALL_CONFIG_BYTES: usize = 4 << 20;
+/// The values of a larger configuration. Each takes about 1 KB of memory.
+pub const CONFIG_VALUES_MAX: usize = 300_000;
+/// The bytes of values that one read returns, and that one change adds or takes away. A full small
+/// configuration fits, with its reserve.
+pub const VALUES_BYTES_MAX: usize = 8 << 20;
+/// The bytes of one diff, with its paths. The writes of its undo then fit into an entry of the log.
+pub const DIFF_BYTES_MAX: usize = 24 << 20;
+/// The bytes of the old secrets that are kept for undos.
+pub const KEPT_SECRETS_BYTES_MAX: usize = 16 << 20;
 /// Maximum bytes of one value below `app`, from feature level 23 on.
 pub const APP_VALUE_BYTES_MAX: usize = 512 << 10;
 /// The part of [`CONFIG_RESERVE_BYTES`] that an undo, a new value of a secret, and the sections

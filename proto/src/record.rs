@@ -503,12 +503,25 @@ pub struct TreeRecord<C = Value> {
 pub struct FullTree<C = Value> {
     /// The whole configuration tree, with secrets replaced by cryptographic commitments.
     pub config: C,
+    /// Set if `config` is only one of the [pieces](crate::pieces) of a large configuration.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub piece: Option<TreePiece>,
     /// The configuration's revision.
     pub revision: u64,
     /// The hash of the configuration at this revision. It is computed over the encrypted secrets,
     /// whereas `config` has salted hashes in their place. It therefore cannot be recomputed from
     /// `config` if the configuration has secrets.
     pub root: String,
+}
+
+/// The first piece follows the record of the copy's revision, and each other one the record of a
+/// later revision.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TreePiece {
+    /// Whether the copy ends with this piece.
+    pub is_last: bool,
+    /// It counts from 0.
+    pub number: u32,
 }
 
 /// A record's link in the hash chain. Hashes are SHA-256 in lower-case hex with the prefix
@@ -672,7 +685,12 @@ mod tests {
             text: text(),
             ..EventRecord::default()
         });
-        let tree = FullTree { config: json!({"a": 1}), revision: 1, root: String::new() };
+        let tree = FullTree {
+            config: json!({"a": 1}),
+            piece: Some(TreePiece { is_last: true, number: 0 }),
+            revision: 1,
+            root: String::new(),
+        };
         assert_sorted(&TreeRecord { format: FORMAT, tree, time: Time(1) });
     }
 }

@@ -252,6 +252,11 @@ fn limits() -> BTreeMap<&'static str, String> {
         ("CHANGES_SCANNED_MAX", limits::CHANGES_SCANNED_MAX.to_string()),
         ("PROBE_MAX_AGE_S_MAX", limits::PROBE_MAX_AGE_S_MAX.to_string()),
         ("PROBE_TIMEOUT_S_MAX", limits::PROBE_TIMEOUT_S_MAX.to_string()),
+        ("SMALL_CONFIG_BYTES", format_bytes(limits::SMALL_CONFIG_BYTES)),
+        ("CONFIG_VALUES_MAX", limits::CONFIG_VALUES_MAX.to_string()),
+        ("VALUES_BYTES_MAX", format_bytes(limits::VALUES_BYTES_MAX)),
+        ("DIFF_BYTES_MAX", format_bytes(limits::DIFF_BYTES_MAX)),
+        ("KEPT_SECRETS_BYTES_MAX", format_bytes(limits::KEPT_SECRETS_BYTES_MAX)),
         ("CONFIG_LIMITS", format!("{}, {}, {depth}", format_bytes(value), format_bytes(tree))),
     ])
 }

@@ -154,6 +154,9 @@ pub const TIMED_INDEXES: u32 = 25;
 pub const TEXT_SIZE: u32 = 25;
 /// From this feature level on, State has sessions and lock keys, and values take transactions.
 pub const LEASES: u32 = 25;
+/// From this feature level on, the configuration may exceed 4 MiB. The history copies it less
+/// often, and a large one in pieces. Apply computes a large diff for a job's output.
+pub const LARGE_CONFIG: u32 = 25;
 
 /// The level of the previous release. Below it a master runs only what an upgrade or a running
 /// service needs, so no other job compares the cluster's level with one up to here.

@@ -12,14 +12,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use tiebeam_proto::limits::{KEPT_SECRETS_BYTES_MAX, SMALL_CONFIG_BYTES};
 use tiebeam_proto::record::{Change, is_hidden_secret};
 use tiebeam_proto::time::Time;
 
 const DAY_US: u64 = 86_400 * 1_000_000;
 /// Friday's change may be undone on Monday, or after a holiday.
 const KEPT_US: u64 = 30 * DAY_US;
-/// All secrets of a full configuration fit.
-const BYTES_MAX: usize = tiebeam_proto::limits::CONFIG_LIMITS.1;
 
 /// Encrypted secrets, by their paths. A hash would not do, because anybody can store a copy of one.
 pub type SealedByPath = BTreeMap<String, Value>;
@@ -68,16 +67,6 @@ impl KeptSecrets {
             };
         }
     }
-
-    pub(crate) fn evict(&mut self, clock_us: u64) {
-        while let Some((revision, oldest)) = self.by_revision.get_min().cloned() {
-            if self.bytes <= BYTES_MAX && clock_us < oldest.expires_us {
-                return;
-            }
-            self.bytes -= oldest.bytes;
-            self.by_revision.remove(&revision);
-        }
-    }
 }
 
 fn size_of_secrets(secrets: &SealedByPath) -> usize {
@@ -86,12 +75,25 @@ fn size_of_secrets(secrets: &SealedByPath) -> usize {
 
 /// The paths at and below `at` that have a secret.
 pub fn sealed_paths(config: &ConfigTree, at: &ConfigPath) -> Vec<ConfigPath> {
-    fn collect(at: ConfigPath, node: &TreeNode, found: &mut Vec<ConfigPath>) {
-        if node.is_sealed() {
-            found.push(at);
-        } else {
-            node.children().for_each(|(name, child)| collect(at.child(name), child, found));
+    let sealed = secret_nodes(config, at).into_iter().filter(|(_, node)| node.is_sealed());
+    sealed.map(|(at, _)| at).collect()
+}
+
+/// The secrets at and below `at`, also those of which an old revision has only the hash.
+pub fn secret_nodes<'a>(
+    config: &'a ConfigTree,
+    at: &ConfigPath,
+) -> Vec<(ConfigPath, &'a TreeNode)> {
+    fn collect<'a>(
+        at: ConfigPath,
+        node: &'a TreeNode,
+        found: &mut Vec<(ConfigPath, &'a TreeNode)>,
+    ) {
+        if node.secret_digest().is_some() {
+            return found.push((at, node));
         }
+        let children = node.children().filter(|(_, it)| it.as_map().is_some() || it.is_sealed());
+        children.for_each(|(name, child)| collect(at.child(name), child, found));
     }
     let mut found = Vec::new();
     config.get(at).into_iter().for_each(|node| collect(at.clone(), node, &mut found));
@@ -119,6 +121,25 @@ pub fn sealed_secrets(config: &ConfigTree, at: ConfigPath, value: &Value) -> Sea
 }
 
 impl State {
+    /// All secrets that one change takes away fit.
+    fn kept_bytes_max(&self) -> usize {
+        match self.feature_level {
+            crate::feature_level::LARGE_CONFIG.. => KEPT_SECRETS_BYTES_MAX,
+            _ => SMALL_CONFIG_BYTES,
+        }
+    }
+
+    pub(crate) fn evict_kept_secrets(&mut self) {
+        let (bytes_max, kept) = (self.kept_bytes_max(), &mut self.kept_secrets);
+        while let Some((revision, oldest)) = kept.by_revision.get_min().cloned() {
+            if kept.bytes <= bytes_max && self.clock_us < oldest.expires_us {
+                return;
+            }
+            kept.bytes -= oldest.bytes;
+            kept.by_revision.remove(&revision);
+        }
+    }
+
     /// Call this when `changes` have made the newest revision of the configuration `before`.
     pub(crate) fn keep_replaced_secrets(&mut self, before: &ConfigTree, changes: &[Change]) {
         if self.feature_level < crate::feature_level::KEPT_SECRETS {
@@ -132,7 +153,7 @@ impl State {
             }
         }
         let bytes = size_of_secrets(&secrets);
-        if (1..=BYTES_MAX).contains(&bytes) {
+        if (1..=self.kept_bytes_max()).contains(&bytes) {
             let is_long = self.feature_level >= crate::feature_level::SECRET_ANSWERS;
             let kept_us = if is_long { KEPT_US } else { DAY_US };
             let expires_us = self.clock_us.saturating_add(kept_us);
@@ -140,7 +161,7 @@ impl State {
             self.kept_secrets.by_revision.insert(self.revision, Arc::new(kept));
             self.kept_secrets.bytes += bytes;
         }
-        self.kept_secrets.evict(self.clock_us);
+        self.evict_kept_secrets();
     }
 }
 
@@ -178,7 +199,7 @@ mod tests {
         state.feature_level += 1;
         let first = state.revision + 1;
         (0..100).for_each(|_| replace(&mut state, "a", 60_000));
-        assert!(state.kept_secrets.bytes <= BYTES_MAX);
+        assert!(state.kept_secrets.bytes <= state.kept_bytes_max());
         assert!(!has(&state, first) && has(&state, first + 40) && has(&state, state.revision));
 
         state.clock_us += DAY_US;

@@ -330,6 +330,9 @@ pub struct JobFunctionResult {
     /// Whether apply computes the output: see [`crate::job::overwrite`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_overwrite: bool,
+    /// Whether the output is the diff, which apply computes. From feature level 25 on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub outputs_diff: bool,
 }
 
 impl JobFunctionResult {
@@ -354,6 +357,7 @@ impl JobFunctionResult {
             open: Vec::new(),
             salt: None,
             is_overwrite: false,
+            outputs_diff: false,
         }
     }
 }

@@ -324,6 +324,11 @@ pub struct State {
     /// time of the sample. Samples for records that are already pruned are removed.
     #[serde(default)]
     pub read_marks: OrdMap<u64, ReadOnlyJobRetentionMark>,
+    #[serde(default, skip_serializing_if = "crate::apply::tree_copies::TreeCopies::is_unused")]
+    pub tree_copies: crate::apply::tree_copies::TreeCopies,
+    /// The form of `bases` in a snapshot. It is empty everywhere else.
+    #[serde(default, skip_serializing_if = "crate::state_snapshot::bases::BasePatches::is_empty")]
+    pub base_patches: crate::state_snapshot::bases::BasePatches,
 }
 
 /// The rule that allows a call.

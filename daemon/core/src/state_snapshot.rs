@@ -3,12 +3,12 @@
 //! The header carries the format number, so that a newer version knows which format it reads and an
 //! older one can refuse it.
 
-pub(crate) mod bases;
+pub mod bases;
 
 use crate::feature_level;
 use crate::replicated_state::{FORMAT, State};
 use bases::BasePatches;
-use serde::Serialize;
+use std::io::{self, BufWriter, Write};
 
 const MAGIC: &str = "tiebeam state ";
 
@@ -39,23 +39,26 @@ impl StateSnapshotDecodeError {
     }
 }
 
-#[derive(Serialize)]
-struct Body {
-    #[serde(flatten)]
-    state: State,
-    #[serde(flatten)]
-    patches: Option<BasePatches>,
+/// Serializes a State piece by piece. The output is deterministic.
+///
+/// # Errors
+/// Those of `out`.
+pub fn write(state: &State, out: &mut dyn Write) -> io::Result<()> {
+    let mut stored = state.clone();
+    if state.feature_level >= feature_level::BASE_PATCHES {
+        stored.base_patches = BasePatches::of(state);
+        stored.bases.clear();
+    }
+    let mut out = BufWriter::with_capacity(64 << 10, out);
+    writeln!(out, "{MAGIC}{FORMAT}")?;
+    serde_json::to_writer(&mut out, &stored)?;
+    out.flush()
 }
 
-/// Serializes a State. The output is deterministic.
+/// As [`write()`], into one buffer.
 pub fn encode(state: &State) -> Vec<u8> {
-    let mut body = Body { state: state.clone(), patches: None };
-    if state.feature_level >= feature_level::BASE_PATCHES {
-        body.patches = Some(BasePatches::of(state));
-        body.state.bases.clear();
-    }
-    let mut out = format!("{MAGIC}{FORMAT}\n").into_bytes();
-    serde_json::to_writer(&mut out, &body).expect("State has only types that JSON can hold");
+    let mut out = Vec::new();
+    write(state, &mut out).expect("State has only types that JSON can hold");
     out
 }
 
@@ -66,7 +69,7 @@ fn decode_body(body: &[u8]) -> serde_json::Result<State> {
     }
     // Whole bases take the way through patches too, which gives them the configuration's nodes.
     let patches = if state.bases.is_empty() {
-        serde_json::from_slice(body)?
+        std::mem::take(&mut state.base_patches)
     } else {
         BasePatches::of(&state)
     };

@@ -458,6 +458,7 @@ mod tests {
                 open: open.clone(),
                 salt: None,
                 is_overwrite: false,
+                outputs_diff: false,
                 ..JobFunctionResult::unsuccessful(7, outcome, "")
             };
             let short = replace_oversized_job_result(plan);

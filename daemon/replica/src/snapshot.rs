@@ -25,6 +25,9 @@ pub const CHUNK_BYTES: usize = 1 << 20;
 /// Number of snapshots retained, so that there is a fallback if the newest one is corrupt.
 pub const SNAPSHOTS_KEPT: usize = 2;
 
+/// One long sync at the end would hold up the syncs of the log, which shares the disk.
+const CHUNKS_PER_SYNC: u32 = 4;
+
 const MAGIC: &[u8; 8] = b"TBSNAPSH";
 const FORMAT: u32 = 1;
 const HEAD_BYTES: usize = 4096;
@@ -203,12 +206,24 @@ impl<D: Disk> SnapshotWriter<D> {
     fn write_chunk(&mut self) -> Result<(), SnapshotError> {
         let crc = chunk_crc(self.chunks, &self.chunk[4..]);
         self.chunk[..4].copy_from_slice(&crc.to_le_bytes());
-        self.disk
-            .write_at(self.file, self.offset, &self.chunk)
-            .map_err(|source| SnapshotError::Write { path: self.temporary.clone(), source })?;
+        let failed = |source| SnapshotError::Write { path: self.temporary.clone(), source };
+        self.disk.write_at(self.file, self.offset, &self.chunk).map_err(failed)?;
         self.offset += self.chunk.len() as u64;
         self.chunks += 1;
         self.chunk.clear();
+        if self.chunks.is_multiple_of(CHUNKS_PER_SYNC) {
+            self.disk.sync(self.file).map_err(failed)?;
+        }
+        Ok(())
+    }
+}
+
+impl<D: Disk> std::io::Write for SnapshotWriter<D> {
+    fn write(&mut self, piece: &[u8]) -> std::io::Result<usize> {
+        self.append_body(piece).map(|()| piece.len()).map_err(std::io::Error::other)
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
         Ok(())
     }
 }

@@ -15,6 +15,8 @@ use tiebeam_proto::whole_floats::parse_record;
 const RECENT_REVISIONS: u64 = 8;
 /// For a path with more changes, a stored copy of the whole configuration is the nearer start.
 const CHANGES_MAX: usize = 256;
+/// Copies of a larger configuration lie further apart: one more change for so many of its bytes.
+const BYTES_PER_CHANGE: usize = 1024;
 
 /// The present configuration, with the values that `path` had at `revision`. Returns `None` if the
 /// whole configuration must be rebuilt instead, which also tells why a revision is not kept.
@@ -39,9 +41,10 @@ pub fn revert_changes_of_path(
         ..ConfigChangeQuery::default()
     };
     let (mut tree, mut count) = (Some(state.config.clone()), 0);
+    let changes_max = CHANGES_MAX + state.config.size_bytes() / BYTES_PER_CHANGE;
     let coverage = HistoryScanner::new(engine, 0).scan_config_changes(&query, &mut |found| {
         count += 1;
-        let newer = tree.take().filter(|_| count <= CHANGES_MAX);
+        let newer = tree.take().filter(|_| count <= changes_max);
         tree = newer.zip(parse_record(found.canonical)).and_then(|(newer, record)| {
             let changes = record.change.iter().filter(|it| overlap(&it.path, path.as_str()));
             match record.result.result_revision? {

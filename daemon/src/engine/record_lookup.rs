@@ -8,7 +8,7 @@ use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_core::job::live::parse_job_id;
 use tiebeam_proto::outcome::UNFINISHED;
-use tiebeam_proto::record::{Archived, JobRecord, TreeRecord};
+use tiebeam_proto::record::{Archived, JobRecord};
 use tiebeam_proto::{ErrorCode, RpcError, jobfile, report};
 use tiebeamd_store::history::HistoryError;
 
@@ -126,19 +126,6 @@ pub fn find_revision_record(
         return Ok(Some(record));
     }
     Ok(engine.history.revision_record(revision)?.as_ref().and_then(parse_record))
-}
-
-/// Returns the complete configuration at a revision, if the history stores a full copy for that
-/// revision. A copy is stored every
-/// [`TREE_EVERY`](tiebeam_core::apply::history_truncation::TREE_EVERY) revisions.
-///
-/// # Errors
-/// The history cannot be read.
-pub fn stored_full_config_at(
-    engine: &Engine,
-    revision: u64,
-) -> Result<Option<TreeRecord>, HistoryError> {
-    engine.history.full_config_at(revision)
 }
 
 /// Returns the follow-up records (addenda) that were appended to the history after the job's record

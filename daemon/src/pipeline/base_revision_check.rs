@@ -5,9 +5,11 @@
 use super::environment::{DaemonJobEnvironment, JobExecutionIdentity};
 use crate::engine::Engine;
 use std::sync::Arc;
+use tiebeam_core::config::diff::{Difference, differences};
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_executor::job_call_admission::AdmittedJobCall;
 use tiebeam_jobs::framework::environment::History;
+use tiebeam_proto::path::common_ancestor;
 use tiebeam_proto::{ErrorCode, RpcError};
 
 fn stale_revision_error(why: String) -> RpcError {
@@ -27,22 +29,26 @@ pub(super) fn check_base_revision(
         return Err(stale_revision_error("another job is changing the same place".to_owned()));
     }
     let environment = DaemonJobEnvironment::new(engine.clone(), JobExecutionIdentity::default());
-    let base_tree = environment
-        .config_at_revision(base)
-        .map_err(|error| stale_revision_error(error.to_string()))?;
     let locks = if call.kwargs.dry_run {
         super::call_locks::of_real_run(engine, call.declaration, &call.user, &call.params).into()
     } else {
         call.locks.clone()
     };
-    let mut paths = locks.iter().filter_map(|lock| ConfigPath::parse(&lock.path).ok());
-    let changed = paths.find(|path| {
-        let [then, now] = [&base_tree, &state.config].map(|it| it.redacted_value(path));
-        if state.has_number_types_at(base) {
-            return then != now;
-        }
-        !tiebeam_proto::whole_floats::are_equivalent(then.as_ref(), now.as_ref())
-    });
+    let paths = Vec::from_iter(locks.iter().filter_map(|lock| ConfigPath::parse(&lock.path).ok()));
+    let above = ConfigPath::from_unchecked(common_ancestor(paths.iter().map(ConfigPath::as_str)));
+    let base_tree = environment
+        .path_at_revision(&above, base)
+        .map_err(|error| stale_revision_error(error.to_string()))?;
+    let counts = |it: &Difference| {
+        state.has_number_types_at(base)
+            || it
+                .old
+                .as_ref()
+                .zip(it.new.as_ref())
+                .is_none_or(|(old, new)| !old.has_same_content(new))
+    };
+    let changed =
+        paths.iter().find(|at| differences(&base_tree, &state.config, at).iter().any(counts));
     changed.map_or(Ok(()), |place| {
         Err(stale_revision_error(format!("{place} has changed since revision {base}")))
     })

@@ -223,6 +223,8 @@ enum TakeSnapshotError {
     History(#[source] tiebeamd_store::history::HistoryError),
     #[error("the snapshot cannot be written")]
     Write(#[source] SnapshotError),
+    #[error("the snapshot cannot be written")]
+    Body(#[source] std::io::Error),
 }
 
 /// The metadata for a snapshot of this State.
@@ -243,10 +245,11 @@ fn write_snapshot(
     history: &HistoryWriterHandle,
 ) -> Result<SnapshotMeta, TakeSnapshotError> {
     history.wait_until_durable(state.chain.index).map_err(TakeSnapshotError::History)?;
-    let meta = snapshot_meta(state);
-    let body = tiebeam_core::state_snapshot::encode(state);
     let disk = FilesystemRaftDisk::new(data);
-    snapshot::save(disk, SNAPSHOT_FOLDER, meta, &body).map_err(TakeSnapshotError::Write)
+    let mut file = snapshot::SnapshotWriter::begin(disk, SNAPSHOT_FOLDER, snapshot_meta(state))
+        .map_err(TakeSnapshotError::Write)?;
+    tiebeam_core::state_snapshot::write(state, &mut file).map_err(TakeSnapshotError::Body)?;
+    file.finish().map_err(TakeSnapshotError::Write)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use crate::device_fields::merge_missing_fields;
 use crate::{DeviceLineNumbers, InventoryFormat, ParsedDeviceInventory, hostlist, name_validation};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use tiebeam_proto::limits::CONFIG_LIMITS;
+use tiebeam_proto::limits::SMALL_CONFIG_BYTES;
 
 /// Names that a label may not have. They are the names of properties that the `device_trust` job
 /// reads from a device's BMC. Device selectors use the same syntax for these properties and for
@@ -15,7 +15,7 @@ const BMC_FACTS: [&str; 4] = ["maker", "model", "serial", "uuid"];
 /// parsing time.
 const MENTIONS_MAX: usize = 32 * hostlist::NAMES_MAX;
 /// Maximum size of the texts that a file repeats for many devices. This bounds the memory.
-const COPIED_BYTES_MAX: usize = 8 * CONFIG_LIMITS.1;
+const COPIED_BYTES_MAX: usize = 8 * SMALL_CONFIG_BYTES;
 const WARNINGS_MAX: usize = 20;
 
 /// The result of a parsing step. The error message includes the line number.
@@ -86,12 +86,12 @@ impl ImportedDeviceListBuilder {
         Ok(names)
     }
 
-    /// Fails if `bytes` exceeds the configuration's size limit. Call it before allocating the
+    /// Fails if `bytes` is too much for one import. Call it before allocating the
     /// entries.
     pub fn check_fits_in_config(&self, bytes: usize) -> InventoryParseResult {
-        if bytes > CONFIG_LIMITS.1 {
+        if bytes > SMALL_CONFIG_BYTES {
             return Err(self.error_at_line(
-                "the configuration has no room for so many entries; put the fields that devices \
+                "one import has no room for so many entries; put the fields that devices \
                  share into a profile",
             ));
         }

@@ -119,6 +119,7 @@ struct ConfigSnapshotRecordHeader {
 #[derive(Deserialize)]
 struct ConfigSnapshotRevision {
     revision: u64,
+    piece: Option<tiebeam_proto::record::TreePiece>,
 }
 
 impl<'a> SupportBundleTimelineSource<'a> {
@@ -166,7 +167,7 @@ impl<'a> SupportBundleTimelineSource<'a> {
             let is_tree = record.line.kind == HistoryExportLineType::Tree;
             let revision = if is_tree {
                 let copy = serde_json::from_slice::<ConfigSnapshotRecordHeader>(record.canonical);
-                copy.ok().map(|copy| copy.tree.revision)
+                copy.ok().filter(|copy| copy.tree.piece.is_none()).map(|copy| copy.tree.revision)
             } else {
                 let job = Seen::read(record.canonical);
                 let is_touched = job.change.iter().any(|change| touches(change, path));

@@ -11,7 +11,7 @@ mod database_failover_step;
 mod device_action;
 mod feature_level_and_cluster_key;
 mod history_audit_metadata;
-pub mod history_truncation;
+mod history_truncation;
 mod job_completion;
 mod job_queue;
 mod lease;
@@ -23,6 +23,7 @@ mod plan_and_confirm_checks;
 pub mod read_job_retention;
 mod signed_history_checkpoint;
 mod single_entry_job;
+pub mod tree_copies;
 
 use crate::apply_effects::{ApplyResult, ClusterEvent, ClusterEventBody, RaftApplyEffect};
 use crate::job::live::Job;
@@ -129,7 +130,7 @@ impl State {
     ) -> ApplyContext {
         self.advance_applied_index(index, term);
         self.clock_us = self.clock_us.saturating_add(header.elapsed_us);
-        self.kept_secrets.evict(self.clock_us);
+        self.evict_kept_secrets();
         self.wall = header.wall;
         let is_noted = self.is_audit_trail_enabled();
         ApplyContext {
@@ -194,6 +195,11 @@ impl State {
         job: Option<Arc<JobRecord>>,
     ) {
         let canonical = canonical::of_sorted(record);
+        if self.feature_level >= crate::feature_level::LARGE_CONFIG
+            && job.as_ref().is_some_and(|it| it.result.result_revision.is_some())
+        {
+            self.tree_copies.record_bytes += canonical.len();
+        }
         let previous = self.chain.head;
         let this = chain::hash(&previous, &canonical);
         self.chain.index += 1;

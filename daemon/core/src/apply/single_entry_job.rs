@@ -260,10 +260,11 @@ fn output_of(
     plan: &JobFunctionResult,
     pending: Option<&StagedStateChanges>,
 ) -> Option<Arc<serde_json::Value>> {
-    match pending.filter(|_| plan.is_overwrite) {
-        Some(tried) => Some(Arc::new(serde_json::json!(tried.changes))),
-        None => plan.output.clone(),
-    }
+    let Some(tried) = pending.filter(|_| plan.is_overwrite || plan.outputs_diff) else {
+        return plan.output.clone();
+    };
+    let changes = tried.changes.iter().chain(PlannedStateWrite::shown_changes(&plan.writes));
+    Some(Arc::new(changes.map(|change| serde_json::json!(change)).collect()))
 }
 
 /// Builds the pseudo-command `config_change`, which represents the job's configuration change in

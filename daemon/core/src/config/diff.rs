@@ -7,53 +7,86 @@
 use super::path::ConfigPath;
 use super::tree::{ConfigTree, TreeError, TreeNode};
 use std::sync::Arc;
+use tiebeam_proto::limits::{DIFF_BYTES_MAX, VALUES_BYTES_MAX};
 use tiebeam_proto::record::{Change, ChangeOp};
 use tiebeam_proto::whole_floats::changes_only_type;
 
-/// The changes from `old` to `new` below `at`, sorted by path.
-pub fn diff_trees(old: &ConfigTree, new: &ConfigTree, at: &ConfigPath) -> Vec<Change> {
-    diff_with_leaves(old, new, at, |_| false)
+/// The JSON around the path and the values of one change.
+const CHANGE_BYTES: usize = 48;
+
+/// A change that still shares its values with the trees, so that it can be measured first.
+pub struct Difference {
+    pub at: ConfigPath,
+    pub old: Option<Arc<TreeNode>>,
+    pub new: Option<Arc<TreeNode>>,
 }
 
-/// As [`diff_trees`], but a map that passes `is_leaf` changes only as a whole.
-pub fn diff_with_leaves(
-    old: &ConfigTree,
-    new: &ConfigTree,
-    at: &ConfigPath,
-    is_leaf: fn(&TreeNode) -> bool,
-) -> Vec<Change> {
+impl Difference {
+    pub fn to_change(&self) -> Change {
+        let op = match (&self.old, &self.new) {
+            (None, _) => ChangeOp::Add,
+            (_, None) => ChangeOp::Remove,
+            _ => ChangeOp::Replace,
+        };
+        let [old, value] = [&self.old, &self.new].map(|it| Some(it.as_ref()?.to_redacted_value()));
+        Change { op, path: self.at.as_str().to_owned(), old, value }
+    }
+
+    fn sizes(&self) -> [usize; 2] {
+        [&self.old, &self.new].map(|it| it.as_ref().map_or(0, |node| node.size_bytes()))
+    }
+
+    /// About the size of its change as JSON.
+    pub fn size_bytes(&self) -> usize {
+        CHANGE_BYTES + self.at.as_str().len() + self.sizes().iter().sum::<usize>()
+    }
+}
+
+/// The changes from `old` to `new` below `at`, sorted by path.
+pub fn diff_trees(old: &ConfigTree, new: &ConfigTree, at: &ConfigPath) -> Vec<Change> {
     let mut changes = Vec::new();
-    collect_changes(at, old.get(at), new.get(at), is_leaf, &mut changes);
+    let both = Difference { at: at.clone(), old: old.get(at).cloned(), new: new.get(at).cloned() };
+    walk(both, |_| false, &mut |it| changes.push(it.to_change()));
     changes
 }
 
-fn collect_changes(
-    at: &ConfigPath,
-    old: Option<&Arc<TreeNode>>,
-    new: Option<&Arc<TreeNode>>,
-    is_leaf: fn(&TreeNode) -> bool,
-    out: &mut Vec<Change>,
-) {
-    let line = |op, old: Option<&Arc<TreeNode>>, new: Option<&Arc<TreeNode>>| Change {
-        op,
-        path: at.as_str().to_owned(),
-        old: old.map(|node| node.to_redacted_value()),
-        value: new.map(|node| node.to_redacted_value()),
-    };
-    match (old, new) {
+/// As [`diff_trees`], for trees that may be old revisions. A secret is one value, whether it is
+/// encrypted or only a hash.
+pub fn differences(old: &ConfigTree, new: &ConfigTree, at: &ConfigPath) -> Vec<Difference> {
+    let mut found = Vec::new();
+    let both = Difference { at: at.clone(), old: old.get(at).cloned(), new: new.get(at).cloned() };
+    walk(both, |node| node.secret_digest().is_some(), &mut |it| {
+        let [old, new] = [&it.old, &it.new].map(|node| node.as_ref()?.secret_digest());
+        if old.is_none() || old != new {
+            found.push(it);
+        }
+    });
+    found
+}
+
+/// Checks that these differences may be one change. Its undo then passes too.
+pub fn check_size(differences: &[Difference]) -> Result<(), TreeError> {
+    let side = |at: usize| differences.iter().map(|it| it.sizes()[at]).sum::<usize>();
+    let fits = side(0).max(side(1)) <= VALUES_BYTES_MAX
+        && differences.iter().map(Difference::size_bytes).sum::<usize>() <= DIFF_BYTES_MAX;
+    if fits { Ok(()) } else { Err(TreeError::ChangeTooLarge) }
+}
+
+/// A map that passes `is_leaf` changes only as a whole.
+fn walk(both: Difference, is_leaf: fn(&TreeNode) -> bool, visit: &mut dyn FnMut(Difference)) {
+    match (&both.old, &both.new) {
         (None, None) => {}
         (Some(old), Some(new)) if Arc::ptr_eq(old, new) => {}
-        (None, Some(new)) => out.push(line(ChangeOp::Add, None, Some(new))),
-        (Some(old), None) => out.push(line(ChangeOp::Remove, Some(old), None)),
         (Some(old), Some(new)) => match (&**old, &**new) {
             (TreeNode::Map(before), TreeNode::Map(after)) if !is_leaf(old) && !is_leaf(new) => {
                 for (name, old, new) in before.changed_children(after) {
-                    collect_changes(&at.child(&name), old.as_ref(), new.as_ref(), is_leaf, out);
+                    walk(Difference { at: both.at.child(&name), old, new }, is_leaf, visit);
                 }
             }
             _ if old.is_identical_to(new) => {}
-            _ => out.push(line(ChangeOp::Replace, Some(old), Some(new))),
+            _ => visit(both),
         },
+        _ => visit(both),
     }
 }
 

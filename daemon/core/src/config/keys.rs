@@ -1,10 +1,11 @@
 //! The section `app` as the flat keys of Consul's API: each leaf is a key, and no map is one.
 
 use super::path::ConfigPath;
-use super::tree::{ConfigTree, TreeNode};
+use super::tree::{ConfigTree, MapNode, TreeNode};
 use crate::apply::cluster_recovery::GAP;
 use crate::feature_level::TIMED_INDEXES;
 use crate::replicated_state::State;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use tiebeam_proto::keys::KeyMatch;
 
@@ -36,8 +37,9 @@ pub fn matching(config: &ConfigTree, path: &ConfigPath, rule: KeyMatch) -> Vec<S
         return Vec::from_iter(fits.then(|| (container, node.clone())));
     }
     let start = path.segments().last().unwrap_or_default();
-    let named = node.children().filter(|(name, _)| name.starts_with(&*start));
-    named.map(|(name, child)| (container.child(name), child.clone())).collect()
+    let children = node.as_map().into_iter().flat_map(MapNode::unordered);
+    let named = BTreeMap::from_iter(children.filter(|(name, _)| name.starts_with(&*start)));
+    named.into_iter().map(|(name, child)| (container.child(name), child.clone())).collect()
 }
 
 /// Whether all keys at and below `other` match the prefix at `path`.
@@ -64,9 +66,15 @@ pub fn collect_leaves((path, node): Subtree, leaves: &mut Vec<Subtree>) {
     }
 }
 
+/// Any one key at or below a node.
+pub fn any_leaf((path, node): Subtree) -> Option<Subtree> {
+    let Some(map) = node.as_map() else { return Some((path, node)) };
+    map.unordered().find_map(|(name, child)| any_leaf((path.child(name), child.clone())))
+}
+
 /// Whether a key lies at or below the node.
 pub fn has_leaf(node: &TreeNode) -> bool {
-    node.as_map().is_none() || node.children().any(|(_, child)| has_leaf(child))
+    node.as_map().is_none_or(|map| map.unordered().any(|(_, child)| has_leaf(child)))
 }
 
 #[cfg(test)]

@@ -2,8 +2,8 @@
 //!
 //! A checker remembers the last subtree that passed. It validates a copy of the next one without
 //! the keys that are unchanged, wherever the schema judges each key by itself, and with null for
-//! the values that have no rule. If that copy fails, the whole subtree is checked. The result and
-//! its text therefore never depend on what a node remembers, and apply stays a pure function.
+//! the values that have no rule. If that copy fails in apply, the whole subtree is checked. The
+//! result and its text therefore never depend on what a node remembers, and apply stays pure.
 
 use super::path::ConfigPath;
 use super::schema_index::overlapping_schemas;
@@ -17,6 +17,7 @@ use serde_json::{Map, Value, json};
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
+use tiebeam_proto::limits::SMALL_CONFIG_BYTES;
 use tiebeam_proto::path::unescape;
 use tiebeam_proto::record::is_hidden_secret;
 use tiebeam_schema::Compiled;
@@ -223,6 +224,10 @@ impl Checker {
                     *passed.lock() = Some(node.clone());
                 }
                 return Ok(());
+            }
+            // One typo must not cost a check of all values. No record depends on this text.
+            if phase == Phase::Plan && node.size_bytes() > SMALL_CONFIG_BYTES {
+                check_against_schema(at, &self.schema, &part, &counts, phase)?;
             }
         }
         check_against_schema(at, &self.schema, &node.to_redacted_value(), &counts, phase)

@@ -1,9 +1,9 @@
 //! The size limit of the configuration, and the reserve above it.
 //!
-//! The limit for ordinary changes is 4 MiB. Device holds (reservations), cluster members, databases
-//! and login fields may use a reserve above the limit, because they must still be writable when the
-//! configuration is full. An undo, a new value of a secret and the cluster's own sections may use
-//! the first part of that reserve. However often they do, the rest stays free.
+//! Device holds (reservations), cluster members, databases and login fields may use a reserve above
+//! the limit, because they must still be writable when the configuration is full. An undo, a new
+//! value of a secret and the cluster's own sections may use the first part of that reserve. However
+//! often they do, the rest stays free.
 
 use super::diff::diff_trees;
 use super::path::{ConfigPath, without_descendants};
@@ -13,13 +13,14 @@ use crate::raft_proposal::PlannedStateWrite;
 use crate::replicated_state::State;
 use serde_json::Value;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use tiebeam_proto::limits::{
     APP_VALUE_BYTES_MAX, CONFIG_LIMITS, CONFIG_RESERVE_BYTES, CONFIG_UNDO_RESERVE_BYTES,
+    CONFIG_VALUES_MAX, SMALL_CONFIG_BYTES, VALUES_BYTES_MAX,
 };
 
-/// The hint that tells users how to shrink a full configuration.
-pub const FULL_CONFIG_HINT: &str =
-    "delete values, or put the fields that devices share into a profile";
+/// A reserve has room for one value for each of so many bytes.
+const RESERVE_BYTES_PER_VALUE: usize = 64;
 
 /// The percentage of the size limit from which the configuration's size is reported as a problem.
 pub const WARN_PERCENT: usize = 80;
@@ -43,6 +44,69 @@ fn is_allowed_over_size_limit(path: &ConfigPath, level: u32) -> bool {
     }
 }
 
+/// What a configuration may have without a reserve.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct SizeLimit {
+    pub bytes: usize,
+    /// Up to this size, `values` does not apply.
+    small_bytes: usize,
+    pub values: usize,
+}
+
+impl SizeLimit {
+    pub fn of_level(level: u32) -> SizeLimit {
+        let is_large = level >= feature_level::LARGE_CONFIG;
+        let bytes = if is_large { CONFIG_LIMITS.1 } else { SMALL_CONFIG_BYTES };
+        SizeLimit { bytes, small_bytes: SMALL_CONFIG_BYTES, values: CONFIG_VALUES_MAX }
+    }
+
+    fn check(self, config: &ConfigTree, reserve: usize) -> Result<(), TreeError> {
+        let (bytes, values) = (config.size_bytes(), config.root().value_count());
+        if bytes > self.bytes + reserve {
+            return Err(TreeError::TreeTooLarge { bytes, bytes_max: self.bytes });
+        }
+        if bytes > self.small_bytes + reserve
+            && values > self.values + reserve / RESERVE_BYTES_PER_VALUE
+        {
+            return Err(TreeError::TooManyValues { values, values_max: self.values });
+        }
+        Ok(())
+    }
+
+    /// How full the configuration is, and of what: `64 MiB` or `300000 values`.
+    pub fn percent_used(self, config: &ConfigTree) -> (usize, String) {
+        let of_bytes = |limit: usize| config.size_bytes() * 100 / limit;
+        let of_values = config.root().value_count() * 100 / self.values;
+        match of_values.min(of_bytes(self.small_bytes)) {
+            percent if percent > of_bytes(self.bytes) => {
+                (percent, format!("{} values", self.values))
+            }
+            _ => (of_bytes(self.bytes), format!("{} MiB", self.bytes >> 20)),
+        }
+    }
+
+    /// Below [`feature_level::LARGE_CONFIG`] the number of values decides nothing.
+    fn has_grown(self, old: Option<&Arc<TreeNode>>, new: Option<&Arc<TreeNode>>) -> bool {
+        let [old, new] = [old, new].map(|it| it.map(|it| (it.size_bytes(), it.value_count())));
+        let (bytes, values) = (old.unzip().0 < new.unzip().0, old.unzip().1 < new.unzip().1);
+        bytes || values && self.bytes > self.small_bytes
+    }
+}
+
+/// The largest of these paths. If most of it lies in one of its keys, that key instead.
+pub fn largest_of(
+    config: &ConfigTree,
+    paths: impl IntoIterator<Item = ConfigPath>,
+) -> Option<(ConfigPath, usize)> {
+    let nodes = paths.into_iter().filter_map(|at| Some((config.get(&at)?, at)));
+    let (node, at) = nodes.max_by_key(|(node, _)| node.size_bytes())?;
+    let mut children = node.as_map().into_iter().flat_map(|map| map.unordered());
+    match children.find(|(_, child)| 2 * child.size_bytes() > node.size_bytes()) {
+        Some((name, _)) => largest_of(config, [at.child(name)]),
+        None => Some((at, node.size_bytes())),
+    }
+}
+
 /// The largest section, or the largest entry of `app`, with its size. Every user can read a
 /// problem, so no deeper name is given.
 pub fn largest_path(config: &ConfigTree) -> Option<(ConfigPath, usize)> {
@@ -56,18 +120,27 @@ pub fn largest_path(config: &ConfigTree) -> Option<(ConfigPath, usize)> {
 }
 
 /// The bytes above the limit that the change at `at` may use, or `None` if it has not grown.
-fn reserve_for(old: &ConfigTree, new: &ConfigTree, at: &ConfigPath) -> Option<usize> {
-    let size = |tree: &ConfigTree| tree.get(at).map(|node| node.size_bytes());
+fn reserve_for(
+    limit: SizeLimit,
+    old: &ConfigTree,
+    new: &ConfigTree,
+    at: &ConfigPath,
+) -> Option<usize> {
     let is_secret = |tree: &ConfigTree| match tree.get(at).map(AsRef::as_ref) {
         Some(TreeNode::Leaf(leaf)) => sealed_secret_digest(&leaf.value).is_some(),
         _ => false,
     };
     let is_bulk = ["app", "devices", "firmware", "schemas", "templates"].contains(&at.section());
     let is_ordinary = is_bulk && !(is_secret(old) && is_secret(new));
-    (size(new) > size(old)).then_some(if is_ordinary { 0 } else { CONFIG_UNDO_RESERVE_BYTES })
+    let reserve = if is_ordinary { 0 } else { CONFIG_UNDO_RESERVE_BYTES };
+    limit.has_grown(old.get(at), new.get(at)).then_some(reserve)
 }
 
 impl State {
+    pub fn size_limit(&self) -> SizeLimit {
+        SizeLimit::of_level(self.feature_level)
+    }
+
     /// Checks the size of `config`, which `writes` have made of the present configuration. Of the
     /// values that grow, the one with the smallest reserve decides.
     pub(crate) fn check_net_size(
@@ -75,9 +148,10 @@ impl State {
         config: &ConfigTree,
         writes: &[PlannedStateWrite],
     ) -> Result<(), TreeError> {
-        let bytes = config.size_bytes();
+        let limit = self.size_limit();
         if self.feature_level < feature_level::NET_SIZE
-            || bytes <= CONFIG_LIMITS.1.max(self.config.size_bytes())
+            || limit.check(config, 0).is_ok()
+            || !limit.has_grown(Some(self.config.root()), Some(config.root()))
         {
             return Ok(());
         }
@@ -89,17 +163,13 @@ impl State {
         let limited = without_descendants(&BTreeSet::from_iter(limited));
         let changes = limited.iter().flat_map(|at| diff_trees(&self.config, config, at));
         let reserves = changes.filter_map(|change| {
-            reserve_for(&self.config, config, &ConfigPath::from_unchecked(&change.path))
+            reserve_for(limit, &self.config, config, &ConfigPath::from_unchecked(&change.path))
         });
         let mut reserve = reserves.min().unwrap_or(CONFIG_RESERVE_BYTES);
         if writes.iter().any(|write| matches!(write, PlannedStateWrite::UseUndoReserve)) {
             reserve = reserve.max(CONFIG_UNDO_RESERVE_BYTES);
         }
-        if bytes <= CONFIG_LIMITS.1 + reserve {
-            Ok(())
-        } else {
-            Err(TreeError::TreeTooLarge(bytes))
-        }
+        limit.check(config, reserve)
     }
 
     /// Returns `config` with `value` set at `path` under the next revision, unless that exceeds a
@@ -119,22 +189,26 @@ impl State {
         };
         let changed = config.set_within(path, value, self.revision + 1, limit)?;
         let bytes = changed.size_bytes();
+        let too_large = TreeError::TreeTooLarge { bytes, bytes_max: SMALL_CONFIG_BYTES };
         if is_net {
-            // This bounds the work of a job that the net check will refuse anyway.
-            let is_hopeless = bytes > self.config.size_bytes() + 2 * CONFIG_LIMITS.1;
-            return if is_hopeless { Err(TreeError::TreeTooLarge(bytes)) } else { Ok(changed) };
+            // This bounds the work of a job that a later check will refuse anyway.
+            return match bytes > self.config.size_bytes() + VALUES_BYTES_MAX {
+                false => Ok(changed),
+                true if self.feature_level < feature_level::LARGE_CONFIG => Err(too_large),
+                true => Err(TreeError::ChangeTooLarge),
+            };
         }
-        if bytes <= CONFIG_LIMITS.1 || changed.hash() == config.hash() {
+        if bytes <= SMALL_CONFIG_BYTES || changed.hash() == config.hash() {
             return Ok(changed);
         }
         let fits_reserve = is_allowed_over_size_limit(path, self.feature_level)
-            && bytes <= CONFIG_LIMITS.1 + CONFIG_RESERVE_BYTES;
+            && bytes <= SMALL_CONFIG_BYTES + CONFIG_RESERVE_BYTES;
         if self.feature_level >= feature_level::ACCOUNTS
             && (bytes <= config.size_bytes() || fits_reserve)
         {
             return Ok(changed);
         }
-        Err(TreeError::TreeTooLarge(bytes))
+        Err(too_large)
     }
 }
 
@@ -293,7 +367,7 @@ mod tests {
                 [set(&format!("app/u{round}"), text(50_000)), PlannedStateWrite::UseUndoReserve];
             state.config = stage(&state, &undo).unwrap_or(state.config.clone());
         }
-        let over = state.config.size_bytes() - CONFIG_LIMITS.1;
+        let over = state.config.size_bytes() - SMALL_CONFIG_BYTES;
         assert!((CONFIG_UNDO_RESERVE_BYTES - 50_100..=CONFIG_UNDO_RESERVE_BYTES).contains(&over));
         assert!(stage(&state, &[set("devices/n1/held", text(60_000))]).is_ok());
         assert!(stage(&state, &[set("ssl/cert", text(60_000))]).is_err());
@@ -314,5 +388,66 @@ mod tests {
                 format!("the value at {path} has {bytes} bytes; at most {bytes_max} are allowed")
             );
         }
+    }
+
+    /// All services share one node, so the tree takes little memory.
+    fn state_with(service: &Value, count: usize) -> State {
+        let mut state = fixture::single_node_state();
+        let one = ConfigTree::new().set(&ConfigPath::from_unchecked("it"), service, 1).unwrap();
+        let node = one.get_by_segments(&["it"]).unwrap();
+        for number in 0..count {
+            let at = ConfigPath::from_unchecked(&format!("app/s{number}"));
+            state.config = state.config.with_node(&at, node.clone()).unwrap();
+        }
+        state
+    }
+
+    #[test]
+    fn from_level_25_on_bytes_and_values_have_their_limits() {
+        let keys = |count, value: Value| {
+            Value::from_iter((0..count).map(|n| (format!("{n:03}"), value.clone())))
+        };
+        let (few, many) = (text(100), keys(500, json!(1)));
+        let hold = set("devices/n1/held", keys(500, json!(1)));
+        let undo = || vec![set("app/new", many.clone()), PlannedStateWrite::UseUndoReserve];
+        let of_bytes = state_with(&text(65_500), 1024);
+        let of_values = state_with(&keys(100, text(20)), 2999);
+        let dense = state_with(&many, 700);
+        assert!(dense.config.root().value_count() > CONFIG_VALUES_MAX);
+        for (name, state, writes, refusal) in [
+            ("a few bytes", &of_bytes, vec![set("app/new", few.clone())], ""),
+            ("more bytes", &of_bytes, vec![set("app/new", text(60_000))], "bytes of 67108864"),
+            ("one value", &of_values, vec![set("app/new", few)], ""),
+            ("more values", &of_values, vec![set("app/new", many.clone())], "values of 300000"),
+            ("empty maps", &of_values, vec![set("app/new", keys(500, json!({})))], "values of"),
+            (
+                "maps in a list",
+                &of_values,
+                vec![set("app/new", json!(vec![json!({}); 500]))],
+                "values of",
+            ),
+            ("in fewer bytes", &of_values, vec![set("app/s0", keys(280, json!(1)))], "values of"),
+            ("an undo", &of_values, undo(), ""),
+            ("a hold", &of_values, vec![hold], ""),
+            ("below 4 MiB", &dense, vec![set("app/new", many.clone())], ""),
+        ] {
+            let mut config = state.config.clone();
+            for write in &writes {
+                let PlannedStateWrite::Set { path, value } = write else { continue };
+                config = config.set(&ConfigPath::from_unchecked(path), value, 2).unwrap();
+            }
+            let why = state.check_net_size(&config, &writes).err().map(|it| it.to_string());
+            assert!(
+                why.as_ref()
+                    .map_or(refusal.is_empty(), |it| !refusal.is_empty() && it.contains(refusal)),
+                "{name}: {why:?}"
+            );
+        }
+        let used = |state: &State| state.size_limit().percent_used(&state.config);
+        assert_eq!(used(&of_bytes), (99, "64 MiB".to_owned()));
+        assert_eq!(used(&of_values), (99, "300000 values".to_owned()));
+        let old = State { feature_level: 24, ..state_with(&text(65_500), 64) };
+        let why = stage(&old, &[set("app/new", text(60_000))]).unwrap_err();
+        assert!(why.ends_with("bytes of 4194304 allowed"), "{why}");
     }
 }

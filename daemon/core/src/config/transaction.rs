@@ -5,7 +5,7 @@ use super::path::ConfigPath;
 use super::tree::{self, ConfigTree, TreeError};
 use super::validation::{Phase, Violation};
 use super::{diff, schema_index};
-use crate::feature_level::OWN_MARKS;
+use crate::feature_level::{LARGE_CONFIG, OWN_MARKS};
 use crate::job::path_lock::PathLock;
 use crate::membership::MemberChange;
 use crate::raft_proposal::{
@@ -13,9 +13,11 @@ use crate::raft_proposal::{
 };
 use crate::replicated_state::State;
 use serde_json::Value;
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tiebeam_proto::Outcome;
+use tiebeam_proto::limits::VALUES_BYTES_MAX;
 use tiebeam_proto::record::Change;
 use tiebeam_proto::whole_floats::are_equivalent;
 
@@ -33,7 +35,13 @@ pub struct Transaction {
     derived: Vec<JobOutputSecretRef>,
     warnings: Vec<String>,
     member: Option<MemberChange>,
+    outputs_diff: bool,
 }
+
+/// A larger diff is no part of its job's entry, because apply computes it anyway.
+const DIFF_IN_ENTRY_BYTES_MAX: usize = 256 << 10;
+/// A plan with more bytes of reads depends on the maps above them instead.
+const READS_BYTES_MAX: usize = 2 << 20;
 
 impl Transaction {
     /// Begins an empty transaction on the configuration of `base`.
@@ -48,6 +56,7 @@ impl Transaction {
             derived: Vec::new(),
             warnings: Vec::new(),
             member: None,
+            outputs_diff: false,
         }
     }
 
@@ -116,7 +125,14 @@ impl Transaction {
             let (count, revision) = schema_index::count_and_revision(&self.base.config, &at);
             ReadCondition::SameSchemas { path: at.to_string(), count, revision }
         });
-        let whole = self.reads.iter().map(|(path, seen)| entry(path, *seen, None));
+        let mut reads = Cow::Borrowed(&self.reads);
+        if reads.keys().map(|path| path.len() + 32).sum::<usize>() > READS_BYTES_MAX {
+            let seen = |path: &str| self.base.config.revision_at(&ConfigPath::from_unchecked(path));
+            let above = PathLock::covering(self.reads.keys().map(String::as_str));
+            reads =
+                Cow::Owned(above.iter().map(|it| (it.path.to_string(), seen(&it.path))).collect());
+        }
+        let whole = reads.iter().map(|(path, seen)| entry(path, *seen, None));
         let sizes = self.size_limits.iter().map(|it| entry("app", None, Some(it.clone())));
         whole.chain(schemas.map(|it| entry("schemas", None, Some(it)))).chain(sizes).collect()
     }
@@ -141,10 +157,19 @@ impl Transaction {
         self.base.config.revision_at(path)
     }
 
+    /// Stops a job that takes too much away, before it copies all of that into a diff.
+    fn advance(&mut self, config: ConfigTree) -> Result<(), TreeError> {
+        if self.base.config.size_bytes() > config.size_bytes() + VALUES_BYTES_MAX {
+            return Err(TreeError::ChangeTooLarge);
+        }
+        self.config = config;
+        Ok(())
+    }
+
     /// Sets the value at `path`. A `$sealed` key (an encrypted secret) in the value may only come
     /// from `encode_sealed_secret`.
     pub fn set(&mut self, path: &ConfigPath, value: Value) -> Result<(), TreeError> {
-        self.config = self.base.with_value_within_size_limit(&self.config, path, &value)?;
+        self.advance(self.base.with_value_within_size_limit(&self.config, path, &value)?)?;
         self.writes.push(PlannedStateWrite::Set { path: path.as_str().to_owned(), value });
         Ok(())
     }
@@ -172,7 +197,7 @@ impl Transaction {
 
     /// Removes `path` from the configuration.
     pub fn remove(&mut self, path: &ConfigPath) -> Result<(), TreeError> {
-        self.config = self.config.without_path(path, self.base.revision + 1)?;
+        self.advance(self.config.without_path(path, self.base.revision + 1)?)?;
         self.writes.push(PlannedStateWrite::Remove { path: path.as_str().to_owned() });
         Ok(())
     }
@@ -184,9 +209,23 @@ impl Transaction {
         }
     }
 
-    /// Checks the net growth of all writes against the size limit, as apply does again.
+    /// Checks the net growth of all writes against the size limit, as apply does again, and that
+    /// their undo would fit.
     pub fn check_size(&self) -> Result<(), TreeError> {
-        self.base.check_net_size(&self.config, &self.writes)
+        self.base.check_net_size(&self.config, &self.writes)?;
+        diff::check_size(&self.differences())
+    }
+
+    fn differences(&self) -> Vec<diff::Difference> {
+        diff::differences(&self.base.config, &self.config, &ConfigPath::root())
+    }
+
+    /// [`Transaction::shown_changes`] for the job's output. It is null if apply will fill it in.
+    pub fn diff_output(&mut self) -> Value {
+        let bytes: usize = self.differences().iter().map(diff::Difference::size_bytes).sum();
+        self.outputs_diff =
+            bytes > DIFF_IN_ENTRY_BYTES_MAX && self.base.feature_level >= LARGE_CONFIG;
+        if self.outputs_diff { Value::Null } else { serde_json::json!(self.shown_changes()) }
     }
 
     /// Adds a write to State outside the configuration tree.
@@ -252,6 +291,7 @@ impl Transaction {
     ) -> JobFunctionResult {
         let reads = self.read_set();
         let ok = outcome == Outcome::Ok;
+        let outputs_diff = ok && self.outputs_diff && output.is_none();
         JobFunctionResult {
             base_revision: self.base.revision,
             reads,
@@ -266,6 +306,7 @@ impl Transaction {
             open: Vec::new(),
             salt: None,
             is_overwrite: false,
+            outputs_diff,
             derived: if ok { self.derived } else { Vec::new() },
         }
     }

@@ -17,6 +17,7 @@ mod build;
 mod error;
 mod json_merge_patch;
 mod number_types;
+mod pieces;
 mod redacted;
 mod sealed;
 mod search;
@@ -84,6 +85,8 @@ pub struct MapNode {
     pub revision: u64,
     hash: OnceLock<Hash>,
     bytes: usize,
+    /// The sum of [`TreeNode::value_count`] over the children.
+    values: usize,
     floats: u64,
 }
 
@@ -166,6 +169,34 @@ impl TreeNode {
         }
     }
 
+    /// The number of values, as counted for [`tiebeam_proto::limits::CONFIG_VALUES_MAX`]. It must
+    /// bound the memory, so it includes the maps that do not branch, and the items of lists.
+    pub fn value_count(&self) -> usize {
+        fn sixteenths(item: &Value) -> usize {
+            match item {
+                Value::Array(items) => 1 + items.iter().map(sixteenths).sum::<usize>(),
+                Value::Object(members) => 16 + members.values().map(sixteenths).sum::<usize>(),
+                _ => 1,
+            }
+        }
+        match self {
+            TreeNode::Map(map) => map.values + usize::from(map.len() < 2),
+            TreeNode::Leaf(leaf) if leaf.value.is_array() => 1 + sixteenths(&leaf.value) / 16,
+            TreeNode::Leaf(_) => 1,
+        }
+    }
+
+    /// The hash of a secret. An old revision has it in a map, in place of the encrypted leaf.
+    pub fn secret_digest(&self) -> Option<&str> {
+        match self {
+            TreeNode::Leaf(leaf) => sealed_secret_digest(&leaf.value),
+            TreeNode::Map(map) if map.len() == 1 => {
+                self.string_field("secret").filter(|text| text.starts_with("sha256:"))
+            }
+            TreeNode::Map(_) => None,
+        }
+    }
+
     /// The value as users see it, with each encrypted secret replaced by `{"secret": digest}`.
     pub fn to_redacted_value(&self) -> Value {
         match self {
@@ -175,6 +206,18 @@ impl TreeNode {
                     .map(|(name, node)| (name.to_string(), node.to_redacted_value()))
                     .collect(),
             ),
+        }
+    }
+
+    /// As [`TreeNode::to_redacted_value`], but the maps at this depth are empty.
+    pub fn value_to_depth(&self, depth: Option<u64>) -> Value {
+        match depth.filter(|_| self.as_map().is_some()) {
+            None => self.to_redacted_value(),
+            Some(0) => Value::Object(Default::default()),
+            Some(depth) => {
+                let children = self.children();
+                children.map(|(key, it)| (&**key, it.value_to_depth(Some(depth - 1)))).collect()
+            }
         }
     }
 
@@ -233,6 +276,16 @@ impl MapNode {
         }
     }
 
+    /// The children in any order, which spares a wide map the sorting.
+    pub fn unordered(&self) -> Box<dyn Iterator<Item = (&MapKey, &Arc<TreeNode>)> + '_> {
+        match &self.children {
+            Children::Narrow(children) => Box::new(children.iter()),
+            Children::Wide { buckets, .. } => {
+                Box::new(buckets.values().flat_map(|it| &it.children))
+            }
+        }
+    }
+
     /// The children that differ in `other`, sorted by name. Shared subtrees are skipped.
     pub fn changed_children(&self, other: &MapNode) -> Vec<ChildDiff> {
         let mut found = Vec::new();
@@ -285,22 +338,26 @@ impl MapNode {
     fn from_children(children: OrdMap<MapKey, Arc<TreeNode>>, revision: u64) -> MapNode {
         let bytes = 2 + children.iter().map(|(n, c)| n.len() + 4 + c.size_bytes()).sum::<usize>();
         let floats = children.iter().fold(0, |all, (n, c)| all ^ number_types::of_child(n, c));
+        let values = children.values().map(|child| child.value_count()).sum();
         let children = if children.len() > NARROW_MAX {
             split_into_buckets(children)
         } else {
             Children::Narrow(children)
         };
-        MapNode { children, revision, hash: OnceLock::new(), bytes, floats }
+        MapNode { children, revision, hash: OnceLock::new(), bytes, values, floats }
     }
 
     /// This map with `name` set to `child` or removed.
     fn with_child(&self, name: &str, child: Option<Arc<TreeNode>>, revision: u64) -> MapNode {
-        let old = self.get(name).map_or(0, |node| name.len() + 4 + node.size_bytes());
-        let new = child.as_ref().map_or(0, |node| name.len() + 4 + node.size_bytes());
-        let sides = self.get(name).into_iter().chain(&child);
+        let sides = [self.get(name), child.as_ref()];
+        let [old, new] = sides.map(|it| {
+            it.map_or((0, 0), |node| (name.len() + 4 + node.size_bytes(), node.value_count()))
+        });
+        let (bytes, values) = (self.bytes - old.0 + new.0, self.values - old.1 + new.1);
+        let sides = sides.into_iter().flatten();
         let floats = sides.fold(self.floats, |all, node| all ^ number_types::of_child(name, node));
         let children = self.children.with_child(name, child);
-        MapNode { children, revision, hash: OnceLock::new(), bytes: self.bytes - old + new, floats }
+        MapNode { children, revision, hash: OnceLock::new(), bytes, values, floats }
     }
 }
 

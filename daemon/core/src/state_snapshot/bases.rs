@@ -13,25 +13,26 @@ use serde::{Deserialize, Serialize};
 
 type Bases = OrdMap<u64, (u32, ConfigTree)>;
 
-#[derive(Serialize, Deserialize)]
-pub(super) struct BasePatches {
-    /// The revision, the number of jobs and the patch of each base, newest first.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    base_patches: Vec<(u64, u32, TreePatch)>,
-}
+/// The revision, the number of jobs and the patch of each base, newest first.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct BasePatches(Vec<(u64, u32, TreePatch)>);
 
 impl BasePatches {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(super) fn of(state: &State) -> BasePatches {
         let mut newer = &state.config;
         let patches = state.bases.iter().rev().map(|(revision, (jobs, tree))| {
             (*revision, *jobs, tree.as_patch_of(std::mem::replace(&mut newer, tree)))
         });
-        BasePatches { base_patches: patches.collect() }
+        BasePatches(patches.collect())
     }
 
     pub(super) fn add_to(self, state: &mut State) -> serde_json::Result<()> {
         let mut tree = state.config.clone();
-        for (revision, jobs, patch) in self.base_patches {
+        for (revision, jobs, patch) in self.0 {
             tree = tree.patched(patch).ok_or_else(|| {
                 serde_json::Error::custom(format!("the patch of revision {revision} does not fit"))
             })?;

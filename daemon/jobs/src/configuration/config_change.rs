@@ -7,7 +7,7 @@ use crate::shared::config_path_permits::revealable_paths;
 use crate::shared::value_jobs::{self, WritesValues};
 use crate::shared::{key_writes, secret_answers};
 use crate::{Job, JobError, Run};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::collections::BTreeSet;
 use tiebeam_core::job::declaration::{Caller, Declaration, Params};
 use tiebeam_core::job::value_access::ValueAccess;
@@ -162,5 +162,5 @@ async fn config_change(run: Run) -> Result<Value, JobError> {
         leaves.try_for_each(|(path, value)| run.set_number_types(path, value))
     });
     key_writes::check_size(&run, stored)?;
-    Ok(json!(run.config_changes()))
+    Ok(run.diff_output())
 }

@@ -51,10 +51,11 @@ async fn config_delete(run: Run) -> Result<Value, JobError> {
         check_expected_revision(&run, &path)?;
         delete(&run, &path)?;
     }
-    Ok(json!(run.config_changes()))
+    Ok(run.diff_output())
 }
 
 pub(super) fn delete(run: &Run, path: &ConfigPath) -> Result<(), JobError> {
+    run.check_removable(path)?;
     if !run.has_config_path(path) {
         run.warn(format!("there was nothing at {path}"));
     } else if path.depth() == 1 {

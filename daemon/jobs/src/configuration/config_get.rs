@@ -1,6 +1,8 @@
 //! `config_get`: returns the configuration or a part of it, at the current or a retained revision.
 
+use super::value_search;
 use crate::framework::params::{Strings, params};
+use crate::framework::sizes::largest_keys;
 use crate::shared::config_path_permits::{
     covering_permits, permits_covering_each, permitted_paths,
 };
@@ -12,9 +14,10 @@ use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::{ConfigPath, ConfigTree};
 use tiebeam_proto::error::shown;
 use tiebeam_proto::layers::Merged;
-use tiebeam_proto::limits::{CALL_BYTES_MAX, VALUES_PATHS_MAX};
-use tiebeam_proto::path::common_ancestor;
+use tiebeam_proto::limits::{VALUES_BYTES_MAX, VALUES_PATHS_MAX};
+use tiebeam_proto::path::{common_ancestor, covers};
 use tiebeam_proto::phrases::NOTHING_AT;
+use tiebeam_proto::pieces::PIECE_BYTES;
 use tiebeam_proto::{FailureCause, RpcError};
 
 params! { struct Args<'a> {
@@ -30,6 +33,13 @@ params! { struct Args<'a> {
     paths: Option<Strings<'a>> = optional(Lines);
     /// with `paths`: return `[{key, value, from}]`, which has each value's path (default: false)
     origin: bool = optional(Bool);
+    /// return only one piece of the map: the values that follow this path, in the order of keys.
+    /// Begin with `path` itself, go on with each piece's last path, and end at an empty piece
+    after: Option<&'a str> = optional(Line);
+    /// return only the keys whose name or value has this text, in any case: the first 200 of each
+    find: Option<&'a str> = optional(Line);
+    /// fail if the values have more bytes than this (default and maximum: 8 MiB)
+    bytes_max: Option<u64> = optional(Int).with_minimum(1);
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -56,7 +66,20 @@ pub(crate) static JOB: Job = Job {
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
     let args = Args::read(params);
-    if args.reveal && args.revision.is_some() {
+    let ways = [
+        ("depth", args.depth.is_some()),
+        ("after", args.after.is_some()),
+        ("find", args.find.is_some()),
+    ];
+    let mut given = ways.into_iter().filter(|(_, is_given)| *is_given);
+    if let Some(((one, _), (other, _))) = given.next().zip(given.next()) {
+        return Err(RpcError::invalid(other, format!("give either `{one}` or `{other}`")));
+    }
+    if args.after.is_some_and(|after| !covers(args.path.as_str(), after)) {
+        return Err(RpcError::invalid("after", "give `path` itself, or a path below it"));
+    }
+    // The pieces of one export need one revision. They get the secrets that have stayed since.
+    if args.reveal && args.revision.is_some() && args.after.is_none() {
         return Err(RpcError::invalid(
             "reveal",
             "old revisions have no secrets; leave out `revision`",
@@ -68,8 +91,8 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
             false => Ok(()),
         };
     };
-    let others = [("path", !args.path.is_root()), ("depth", args.depth.is_some())];
-    if let Some((name, _)) = others.into_iter().find(|(_, is_given)| *is_given) {
+    let mut others = [("path", !args.path.is_root())].into_iter().chain(ways);
+    if let Some((name, _)) = others.find(|(_, is_given)| *is_given) {
         return Err(RpcError::invalid(name, format!("give either `{name}` or `paths`")));
     }
     if args.reveal {
@@ -100,8 +123,9 @@ fn merged(run: &Run, paths: &[ConfigPath], args: &Args<'_>) -> Result<Value, Job
     let above = ConfigPath::from_unchecked(common_ancestor(paths.iter().map(ConfigPath::as_str)));
     let (config, redactor) = (path_at_revision(run, &above, args.revision)?, Redactor::new(run));
     let sizes = paths.iter().filter_map(|path| config.get(path)).map(|node| node.size_bytes());
-    if sizes.sum::<usize>() > CALL_BYTES_MAX {
-        let text = format!("`paths` have more than {} MiB: name each once", CALL_BYTES_MAX >> 20);
+    if sizes.sum::<usize>() > VALUES_BYTES_MAX {
+        let mib = VALUES_BYTES_MAX >> 20;
+        let text = format!("`paths` have more than {mib} MiB: name each once, or smaller ones");
         return Err(JobError::caused(FailureCause::TooLarge, text));
     }
     let mut layers = Vec::new();
@@ -125,21 +149,54 @@ async fn config_get(run: Run) -> Result<Value, JobError> {
         return merged(&run, &parse_all(paths), &args);
     }
     let Args { path, revision, depth, .. } = args;
-    let config = path_at_revision(&run, &path, revision)?;
-    let value = config.get(&path).map(|node| value_to_depth(node, depth));
-    let mut value = value.ok_or_else(|| missing_path_error(&path, revision))?;
-    Redactor::new(&run).redact(&path, &mut value);
+    let (config, redactor) = (path_at_revision(&run, &path, revision)?, Redactor::new(&run));
+    let node = config.get(&path).ok_or_else(|| missing_path_error(&path, revision))?;
+    let mut value = match (node.as_map(), args.after, args.find) {
+        (Some(map), Some(after), _) => {
+            let after = ConfigPath::from_unchecked(after);
+            map.piece(&Vec::from_iter(after.segments().skip(path.depth())), PIECE_BYTES)
+        }
+        (Some(_), _, Some(text)) => value_search::find(&redactor, &path, node, text),
+        _ => {
+            let asked = args.bytes_max.and_then(|it| usize::try_from(it).ok());
+            let bytes_max = asked.unwrap_or(usize::MAX).min(VALUES_BYTES_MAX);
+            if bytes_to_depth(node, depth) > bytes_max {
+                return Err(too_large_error(&run, (&path, node), revision, bytes_max));
+            }
+            node.value_to_depth(depth)
+        }
+    };
+    redactor.redact(&path, &mut value);
     Ok(value)
 }
 
-fn value_to_depth(node: &TreeNode, depth: Option<u64>) -> Value {
-    match depth.filter(|_| node.as_map().is_some()) {
-        None => node.to_redacted_value(),
-        Some(0) => json!({}),
-        Some(depth) => {
-            let children = node.children();
-            children.map(|(key, it)| (&**key, value_to_depth(it, Some(depth - 1)))).collect()
-        }
+/// Its output has the revision at which to read the pieces.
+fn too_large_error(
+    run: &Run,
+    (path, node): (&ConfigPath, &TreeNode),
+    revision: Option<u64>,
+    bytes_max: usize,
+) -> JobError {
+    let keys = largest_keys(path, node).map(|keys| format!(", such as {keys}"));
+    let text = format!(
+        "{} has {} bytes, and a read returns at most {bytes_max}. Ask for a path below it{}, or use \
+         `tiebeam config export`",
+        if path.is_root() { "the configuration" } else { path.as_str() },
+        node.size_bytes(),
+        keys.unwrap_or_default(),
+    );
+    let output = Some(json!({"revision": revision.unwrap_or(run.state().revision)}));
+    JobError::Caused { cause: FailureCause::TooLarge, text, output }
+}
+
+fn bytes_to_depth(node: &TreeNode, depth: Option<u64>) -> usize {
+    match depth.zip(node.as_map()) {
+        None => node.size_bytes(),
+        Some((0, _)) => 2,
+        Some((depth, map)) => map
+            .unordered()
+            .map(|(key, it)| key.len() + 4 + bytes_to_depth(it, Some(depth - 1)))
+            .sum(),
     }
 }
 

@@ -10,7 +10,7 @@ use crate::shared::config_path_permits::revealable_paths;
 use crate::shared::secret_answers;
 use crate::shared::value_jobs::{self, WritesValues};
 use crate::{Job, JobError, Run};
-use serde_json::{Value, json};
+use serde_json::Value;
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::job::value_access::ValueAccess;
@@ -107,5 +107,5 @@ async fn config_merge(run: Run) -> Result<Value, JobError> {
     secret_answers::store(&run, &Args::access(&run.config(), run.params()), || {
         apply_patch(&run, &path, &patch, keep, &revealable_paths(&run))
     })?;
-    Ok(json!(run.config_changes()))
+    Ok(run.diff_output())
 }

@@ -9,7 +9,7 @@ use crate::shared::secret_marks::{
 };
 use crate::shared::value_jobs::{self, WritesValues};
 use crate::{Job, JobError, Run};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::config::schema_check::check_secrets;
 use tiebeam_core::config::schema_index::overlapping_schemas;
@@ -172,13 +172,14 @@ fn move_secrets(
 fn config_move(run: &Run) -> Result<Value, JobError> {
     let Args { from, to } = Args::read(run.params());
     move_value(run, from, to)?;
-    Ok(json!(run.config_changes()))
+    Ok(run.diff_output())
 }
 
 pub(super) fn move_value(run: &Run, from: ConfigPath, to: ConfigPath) -> Result<(), JobError> {
     let args = Args { from, to };
     let Args { from, to } = &args;
     [from, to].into_iter().for_each(|at| run.depend_on_schemas(at));
+    run.check_removable(from)?;
     let Some(value) = run.get_config(from) else {
         return Err(JobError::caused(FailureCause::Absent, format!("{NOTHING_AT}{from}")));
     };

@@ -249,5 +249,5 @@ fn config_promote(run: &Run) -> Result<Value, JobError> {
         true => promote_move(run, &source, args.force)?,
         false => promote_values(run, &source, &args)?,
     }
-    Ok(json!(run.config_changes()))
+    Ok(run.diff_output())
 }

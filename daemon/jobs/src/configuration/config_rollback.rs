@@ -10,6 +10,7 @@ use crate::framework::params::params;
 use crate::shared::permit_changes;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
+use tiebeam_core::config::diff::{self, Difference};
 use tiebeam_core::config::path::path;
 use tiebeam_core::config::sections::{DEFINITIONS, RollbackRule, SECTIONS};
 use tiebeam_core::job::declaration::{Declaration, Params};
@@ -82,19 +83,35 @@ pub(super) fn narrow_locks(run: &Run, is_deferred: bool) -> Option<Vec<PathLock>
     };
     let earlier = state.running.iter().chain(&state.waiting).flat_map(|it| &*state.jobs[it].locks);
     let earlier = earlier.filter(|it| declared.iter().any(|own| own.conflicts_with(it)));
-    let differing = config_undo::paths_to_revert(&differences(run, &old));
+    let differing = config_undo::paths_to_revert(&differences(run, &old).ok()?);
     Some(PathLock::covering(
         differing.iter().map(ConfigPath::as_str).chain(earlier.map(|it| &*it.path)),
     ))
 }
 
-fn differences(run: &Run, old: &ConfigTree) -> Vec<Change> {
+fn differences(run: &Run, old: &ConfigTree) -> Result<Vec<Change>, JobError> {
     let state = run.state();
-    let diff = |lock: &PathLock| {
-        config::diff::diff_trees(old, &state.config, &ConfigPath::from_unchecked(&lock.path))
+    let of_lock = |lock: &PathLock| {
+        diff::differences(old, &state.config, &ConfigPath::from_unchecked(&lock.path))
     };
-    // `old` has only the hash of a secret, so the trees differ there even if the secret does not.
-    locks(&state, run.params()).iter().flat_map(diff).filter(|it| it.old != it.value).collect()
+    let all = Vec::from_iter(locks(&state, run.params()).iter().flat_map(of_lock));
+    run.check_differences(&all)?;
+    Ok(all.iter().map(Difference::to_change).collect())
+}
+
+/// The paths to write, each with its old value. Below `app` these are only the ones that differ.
+fn old_values(
+    run: &Run,
+    old: &ConfigTree,
+    at: ConfigPath,
+) -> Result<Vec<(ConfigPath, Option<Value>)>, JobError> {
+    let mut paths = vec![at];
+    if paths[0].section() == "app" {
+        let all = diff::differences(old, &run.state().config, &paths[0]);
+        run.check_differences(&all)?;
+        paths = all.into_iter().map(|it| it.at).collect();
+    }
+    Ok(paths.into_iter().map(|at| (at.clone(), old.redacted_value(&at))).collect())
 }
 
 /// A change that has overtaken this job came after it for its caller, and so must stay.
@@ -109,7 +126,7 @@ fn keep_unlocked_changes(
         job.locks.iter().any(|lock| lock.conflicts_with(&PathLock::write(at.as_str())))
     };
     // An earlier job and a later one can both have written into a map that is new.
-    let (shared, apart): (Vec<_>, Vec<_>) = differences(run, &old)
+    let (shared, apart): (Vec<_>, Vec<_>) = differences(run, &old)?
         .into_iter()
         .partition(|change| is_locked(&ConfigPath::from_unchecked(&change.path)));
     for at in [config_undo::paths_to_revert(&apart), config_undo::changed_leaves(&shared)].concat()
@@ -179,17 +196,24 @@ async fn config_rollback(run: Run) -> Result<Value, JobError> {
             skipped.push(format!("{section}: {why}"));
             continue;
         }
-        let value = old.redacted_value(&at);
-        let mut sealed = restored_secrets::for_rollback(&run, &at, (revision, &old))?;
-        if let Some(value) = value.as_ref().filter(|_| secrets) {
-            restored_secrets::add_kept(&run, revision + 1, (&at, value), &mut sealed)?;
+        let olds = old_values(&run, &old, at)?;
+        let mut sealed = restored_secrets::for_rollback(&run, revision, &olds)?;
+        if secrets {
+            restored_secrets::add_kept(&run, revision + 1, &olds, &mut sealed)?;
         }
-        let filled = value.as_ref().map(|old| restored_secrets::fill_in(&at, old, &sealed));
-        rollback_writes::restore_config_path(&run, (&at, filled.as_ref()), secrets, &mut skipped)?;
-        if run.state().has_number_types_at(revision)
-            && let Some(value) = &value
-        {
-            run.set_number_types(&at, value)?;
+        for (at, value) in &olds {
+            let filled = value.as_ref().map(|old| restored_secrets::fill_in(at, old, &sealed));
+            rollback_writes::restore_config_path(
+                &run,
+                (at, filled.as_ref()),
+                secrets,
+                &mut skipped,
+            )?;
+            if run.state().has_number_types_at(revision)
+                && let Some(value) = value
+            {
+                run.set_number_types(at, value)?;
+            }
         }
     }
     if wanted.is_root() {

@@ -8,7 +8,7 @@ use crate::shared::config_path_permits::revealable_paths;
 use crate::shared::value_jobs::{self, WritesValues};
 use crate::shared::{key_writes, secret_answers};
 use crate::{Job, JobError, Run};
-use serde_json::{Value, json};
+use serde_json::Value;
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::job::overwrite;
 use tiebeam_core::job::value_access::ValueAccess;
@@ -97,5 +97,5 @@ async fn config_set(run: Run) -> Result<Value, JobError> {
     if is_typed && !value.is_object() {
         run.set_number_types(&path, &value)?;
     }
-    Ok(json!(run.config_changes()))
+    Ok(run.diff_output())
 }

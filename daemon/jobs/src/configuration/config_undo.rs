@@ -20,6 +20,7 @@ use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::kept_secrets::SealedByPath;
 use tiebeam_core::{ConfigPath, ConfigTree, config, feature_level, templates};
+use tiebeam_proto::limits::VALUES_BYTES_MAX;
 use tiebeam_proto::record::{Change, JobRecord, is_hidden_secret};
 use tiebeam_proto::whole_floats::are_equivalent;
 
@@ -139,6 +140,7 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
     }
     let sealed = restored_secrets::for_undo(&run, (revision, &record), &paths);
     let mut undo = Undo { run: &run, sealed, has_secrets: args.secrets, left_out: Vec::new() };
+    let mut olds = Vec::new();
     for at in paths {
         let Some(jobs) = jobs_needed_to_undo(at.section()) else {
             let section = config::sections::SECTIONS.iter().find(|it| it.name == at.section());
@@ -149,12 +151,13 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
         if let Some(why) = missing_rights_reason(&run, jobs).filter(|_| permitted.is_none()) {
             return Err(JobError::Declined(why));
         }
-        let [old, new, now] =
-            [&before, &after, &run.state().config].map(|it| it.redacted_value(&at));
-        if let Some(old) = old.as_ref().filter(|_| args.secrets) {
-            restored_secrets::add_kept(&run, revision, (&at, old), &mut undo.sealed)?;
-        }
-        undo.revert(&at, [old.as_ref(), new.as_ref(), now.as_ref()])?;
+        olds.push((at.clone(), before.redacted_value(&at)));
+    }
+    if args.secrets {
+        restored_secrets::add_kept(&run, revision, &olds, &mut undo.sealed)?;
+    }
+    for (at, old) in olds {
+        undo.revert(&at, [old.as_ref(), after.redacted_value(&at).as_ref()])?;
     }
     let left_out = undo.left_out;
     if args.strict && !left_out.is_empty() {
@@ -211,8 +214,14 @@ struct Undo<'a> {
 impl Undo<'_> {
     /// Puts `old` in place of `new`. A map that was added or removed may have other keys by `now`,
     /// so it is then reverted key by key.
-    fn revert(&mut self, at: &ConfigPath, sides: [Option<&Value>; 3]) -> Result<(), JobError> {
-        let ([old, new, now], run) = (sides, self.run);
+    fn revert(&mut self, at: &ConfigPath, sides: [Option<&Value>; 2]) -> Result<(), JobError> {
+        let ([old, new], run) = (sides, self.run);
+        // No change has written so much, so it is enough to know that this is another map.
+        let now = run.state().config.get(at).map(|node| match node.size_bytes() {
+            ..=VALUES_BYTES_MAX => node.to_redacted_value(),
+            _ => serde_json::json!({"": null}),
+        });
+        let now = now.as_ref();
         let filled = old.map(|old| restored_secrets::fill_in(at, old, &self.sealed));
         // If a deleted secret does not come back, a new one in its place is no obstacle.
         let is_set_anew = new.is_none()

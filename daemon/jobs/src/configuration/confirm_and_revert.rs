@@ -134,7 +134,7 @@ async fn config_revert(run: Run) -> Result<Value, JobError> {
     seal_newly_marked_values(&run)?;
     run.use_undo_reserve();
     crate::shared::template_changes::retract_files(&run, revision.unwrap_or(run.state().revision));
-    Ok(json!(run.config_changes()))
+    Ok(run.diff_output())
 }
 
 /// Removes a section that the change has added, unless somebody else uses it by now.

@@ -24,4 +24,5 @@ mod restored_secrets;
 mod rollback_rules;
 mod rollback_writes;
 pub mod settings_list;
+mod value_search;
 pub(crate) mod waiting_changes;

@@ -6,8 +6,8 @@ use crate::shared::config_path_permits::permitted_paths;
 use crate::{JobError, Run};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
-use tiebeam_core::config::tree::{ConfigTree, sealed_ciphertext, sealed_secret_digest};
-use tiebeam_core::kept_secrets::{SealedByPath, hidden_secrets, sealed_secrets};
+use tiebeam_core::config::tree::{sealed_ciphertext, sealed_secret_digest};
+use tiebeam_core::kept_secrets::{SealedByPath, hidden_secrets, sealed_secrets, secret_nodes};
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::record::JobRecord;
 
@@ -16,8 +16,9 @@ const KEEP_PRESENT: &str =
 
 fn present_at(run: &Run, at: &ConfigPath) -> SealedByPath {
     let state = run.state();
-    let value = state.config.redacted_value(at).filter(|_| at.section() == "app");
-    value.map(|it| sealed_secrets(&state.config, at.clone(), &it)).unwrap_or_default()
+    let secrets = if at.section() == "app" { secret_nodes(&state.config, at) } else { Vec::new() };
+    let sealed = secrets.into_iter().filter(|(_, node)| node.is_sealed());
+    sealed.map(|(at, node)| (at.to_string(), node.to_sealed_value())).collect()
 }
 
 /// The secrets that this revision and the later ones have taken away, by path and hash.
@@ -41,26 +42,39 @@ fn at_old_paths(secrets: &SealedByPath, old: Vec<(ConfigPath, &str)>) -> SealedB
     secrets.values().filter_map(moved).collect()
 }
 
-/// The secrets at or below `at` that a rollback to `old` can put back, by their paths in `old`.
+/// The secrets that a rollback to these old values can put back, by their old paths.
 pub(super) fn for_rollback(
     run: &Run,
-    at: &ConfigPath,
-    (revision, old): (u64, &ConfigTree),
+    revision: u64,
+    olds: &[(ConfigPath, Option<Value>)],
 ) -> Result<SealedByPath, JobError> {
-    let mut present = present_at(run, at);
+    let mut present: SealedByPath = olds.iter().flat_map(|(at, _)| present_at(run, at)).collect();
     let digests = BTreeSet::from_iter(present.values().filter_map(sealed_secret_digest));
-    let value = old.redacted_value(at).unwrap_or_default();
-    let has_moved_secret = hidden_secrets(at.clone(), &value)
-        .iter()
-        .any(|(path, digest)| digests.contains(digest) && find(&present, path, digest).is_none());
+    let has_moved_secret = secrets_of(olds).any(|(path, digest, _)| {
+        digests.contains(digest) && find(&present, &path, digest).is_none()
+    });
     // Only a moved secret needs the search of all of `app` for its copies.
     if has_moved_secret {
         let app = ConfigPath::root().child("app");
         let all = super::config_get::path_at_revision(run, &app, Some(revision))?;
-        let values = all.redacted_value(&app).unwrap_or_default();
-        present.extend(at_old_paths(&present, hidden_secrets(app, &values)));
+        let nodes = secret_nodes(&all, &app).into_iter();
+        let old = nodes.filter_map(|(path, node)| Some((path, node.secret_digest()?)));
+        present.extend(at_old_paths(&present, old.collect()));
     }
     Ok(present)
+}
+
+/// The path, the hash and the shown form of each secret in these values.
+fn secrets_of(
+    olds: &[(ConfigPath, Option<Value>)],
+) -> impl Iterator<Item = (ConfigPath, &str, Option<&Value>)> {
+    let values = olds.iter().filter_map(|(at, old)| Some((at, old.as_ref()?)));
+    values.flat_map(|(at, old)| {
+        hidden_secrets(at.clone(), old).into_iter().map(move |(path, digest)| {
+            let shown = value_at(old, at, &path);
+            (path, digest, shown)
+        })
+    })
 }
 
 /// The secrets that an undo can put back without the kept ones, by their old paths: those that the
@@ -113,27 +127,28 @@ pub(super) fn fill_in(at: &ConfigPath, old: &Value, sealed: &SealedByPath) -> Va
     filled
 }
 
-/// Adds to `sealed` the other secrets of `old`, from those that `revision` or a later one has taken
-/// away. Fails unless the caller can and may bring back each.
+/// Adds to `sealed` the other secrets of `olds`, from those that `revision` or a later one has
+/// taken away. Fails unless the caller can and may bring back each.
 pub(super) fn add_kept(
     run: &Run,
     revision: u64,
-    (at, old): (&ConfigPath, &Value),
+    olds: &[(ConfigPath, Option<Value>)],
     sealed: &mut SealedByPath,
 ) -> Result<(), JobError> {
     let state = run.state();
-    let mut wanted = hidden_secrets(at.clone(), old);
     // A hash that was stored as a value is no secret.
-    let is_there =
-        |path: &ConfigPath| state.config.redacted_value(path).as_ref() == value_at(old, at, path);
-    wanted.retain(|(path, digest)| find(sealed, path, digest).is_none() && !is_there(path));
-    if wanted.is_empty() || at.section() != "app" {
+    let wanted = Vec::from_iter(secrets_of(olds).filter(|(path, digest, shown)| {
+        path.section() == "app"
+            && find(sealed, path, digest).is_none()
+            && state.config.redacted_value(path).as_ref() != *shown
+    }));
+    if wanted.is_empty() {
         return Ok(());
     }
     let kept = kept_since(run, &state, revision);
     let settable = permitted_paths(run, "config_set");
     let mut missing = Vec::new();
-    for (path, digest) in &wanted {
+    for (path, digest, _) in &wanted {
         if settable.as_ref().is_some_and(|own| !path.is_within(own)) {
             return Err(JobError::Declined(format!(
                 "to bring back the secret at {path}, your permit must also allow config_set there. \

@@ -40,7 +40,7 @@ pub(crate) fn finish_rollback(run: &Run, left_out: Vec<String>) -> Result<Value,
     refuse_plaintext_secrets(run)?;
     super::restored_secrets::warn_of_old_keys(run);
     left_out.into_iter().for_each(|line| run.warn(format!("left out: {line}")));
-    Ok(json!(run.shown_changes()))
+    Ok(run.diff_output())
 }
 
 /// A final safety check. Fails if a restored schema, or a schema of a restored value, marks a

@@ -18,7 +18,7 @@ use tiebeam_core::job::declaration::Params;
 use tiebeam_devices::config::{DeviceEntry, deserialize_fields};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
-use tiebeam_proto::limits::CONFIG_LIMITS;
+use tiebeam_proto::limits::VALUES_BYTES_MAX;
 
 /// The fields that jobs write: a hold, the hardware that was found, pinned keys, a vCenter's host.
 pub(super) const OPERATING_FIELDS: [&str; 4] = ["held", "is", "pins", "host"];
@@ -41,8 +41,8 @@ pub(super) fn expand(definition: &Definition<'_>) -> Result<BTreeMap<String, Val
                 fields.ok_or_else(|| problem("give names, or a range such as n[01-20]"))?;
             deserialize_fields::<DeviceEntry>(fields)?;
             bytes += own.devices.len() * (fields.to_string().len() + entry.name.len());
-            if bytes > 2 * CONFIG_LIMITS.1 {
-                return Err(problem("the configuration has no room for so many devices"));
+            if bytes > VALUES_BYTES_MAX {
+                return Err(problem("one definition has no room for so many devices"));
             }
             for (name, fields) in std::mem::take(&mut *own.devices) {
                 if devices.insert(name.clone(), fields).is_some() {

@@ -184,7 +184,11 @@ async fn cluster_diff(run: Run) -> Result<Value, JobError> {
     };
     let draft = run.fork(owner, Params::new(), State::clone(&state));
     let output = Apply::new(&draft, &definition, role, true).run().await?;
+    run.check_size_of(&draft)?;
     draft.validate_writes()?;
+    if role == Role::Team {
+        crate::shared::config_path_permits::check_size_limits(&draft, &APPLY.declaration)?;
+    }
     if permit.is_none() {
         review_changes(&DIFF, &draft)?;
     } else {

@@ -192,13 +192,13 @@ pub(crate) fn section_entries<'a>(
     }
 }
 
-/// Returns an error if storing `fields` in each of `devices` device entries would exceed the
-/// configuration's size limit. Call this before copying the fields into the entries.
+/// Returns an error if storing `fields` in each of `devices` device entries would be too much
+/// for one change. Call this before copying the fields into the entries.
 pub(crate) fn check_config_size_limit(devices: usize, fields: &Value) -> Result<(), RpcError> {
-    if devices * fields.to_string().len() <= tiebeam_proto::limits::CONFIG_LIMITS.1 {
+    if devices * fields.to_string().len() <= tiebeam_proto::limits::SMALL_CONFIG_BYTES {
         return Ok(());
     }
-    let error = RpcError::invalid("devices", "the configuration has no room for so many entries");
+    let error = RpcError::invalid("devices", "one change has no room for so many entries");
     Err(error.hint("put the fields that devices share into a profile"))
 }
 

@@ -103,8 +103,13 @@ impl Run {
     }
 
     /// See [`Transaction::check_size`].
-    pub(crate) fn check_size(&self) -> Result<(), JobError> {
-        Ok(self.shared.draft.lock().check_size()?)
+    pub(super) fn size_verdict(&self) -> Result<(), tiebeam_core::config::tree::TreeError> {
+        self.shared.draft.lock().check_size()
+    }
+
+    /// See [`Transaction::diff_output`].
+    pub(crate) fn diff_output(&self) -> Value {
+        self.shared.draft.lock().diff_output()
     }
 
     /// Checks the writes so far, as the end of a job does.

@@ -127,7 +127,8 @@ impl From<RpcError> for JobError {
 impl From<TreeError> for JobError {
     fn from(error: TreeError) -> JobError {
         let hint = match &error {
-            TreeError::TreeTooLarge(_) => tiebeam_core::config::size_limit::FULL_CONFIG_HINT,
+            TreeError::TreeTooLarge { .. } | TreeError::TooManyValues { .. } => "delete values",
+            TreeError::ChangeTooLarge => "it could not be undone, so change smaller paths in turn",
             TreeError::ValueTooLarge { at, .. } if at.section() == "app" => {
                 "a list or a string is one value: store its items in a map, or put it into a \
                  bucket as a file"

@@ -9,4 +9,5 @@ pub(crate) mod execution;
 pub(crate) mod params;
 pub mod rotation;
 pub mod servers;
+pub(crate) mod sizes;
 pub mod turns;

@@ -109,6 +109,15 @@ impl<'a> JobHistoryTimelineSource<'a> {
     }
 }
 
+/// The value at `path`. An answer shows only a line of it, so a large map of `app` comes without
+/// the keys of its maps.
+fn outline(config: &tiebeam_core::ConfigTree, path: &ConfigPath) -> Option<Value> {
+    let node = config.get(path)?;
+    let is_large = node.size_bytes() > tiebeam_proto::limits::SMALL_CONFIG_BYTES;
+    let depth = (is_large && (path.is_root() || path.section() == "app")).then_some(1);
+    Some(node.value_to_depth(depth))
+}
+
 impl TimelineSource for JobHistoryTimelineSource<'_> {
     fn scan_records(
         &self,
@@ -182,7 +191,7 @@ impl TimelineSource for JobHistoryTimelineSource<'_> {
     }
 
     fn value(&self, path: &str) -> Result<Option<Value>, TimelineError> {
-        Ok(ConfigPath::parse(path).ok().and_then(|path| self.state.config.redacted_value(&path)))
+        Ok(ConfigPath::parse(path).ok().and_then(|path| outline(&self.state.config, &path)))
     }
 
     fn previous_successful_job(&self, job: &Seen) -> Result<Option<Seen>, TimelineError> {
@@ -199,7 +208,7 @@ impl TimelineSource for JobHistoryTimelineSource<'_> {
             Some(revision) => self.run.history().path_at_revision(&path, revision)?,
             None => self.state.config.clone(),
         };
-        let mut value = config.redacted_value(&path);
+        let mut value = outline(&config, &path);
         value.iter_mut().for_each(|value| self.redactor.redact(&path, value));
         Ok(value.map(|value| rows::shown(&value)))
     }

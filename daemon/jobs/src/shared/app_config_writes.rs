@@ -22,7 +22,7 @@ use tiebeam_core::config::tree::{
 };
 use tiebeam_core::job::declaration::Params;
 use tiebeam_core::{ConfigPath, ConfigTree, config};
-use tiebeam_proto::limits::{CONFIG_LIMITS, VALUE_PATH_BYTES_MAX};
+use tiebeam_proto::limits::{VALUE_PATH_BYTES_MAX, VALUES_BYTES_MAX};
 use tiebeam_proto::{ErrorCode, FailureCause, RpcError};
 
 /// An encrypted value has at least its hash, its nonce and its tag.
@@ -249,7 +249,7 @@ pub(crate) fn apply_patch(
 /// Refuses too many secrets before the time is spent to check and encrypt each.
 fn check_secrets_can_fit(count: usize) -> Result<(), TreeError> {
     match count * SEALED_BYTES_MIN {
-        bytes if bytes > CONFIG_LIMITS.1 => Err(TreeError::TreeTooLarge(bytes)),
+        bytes if bytes > VALUES_BYTES_MAX => Err(TreeError::ChangeTooLarge),
         _ => Ok(()),
     }
 }

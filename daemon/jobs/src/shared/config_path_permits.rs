@@ -32,7 +32,7 @@ pub(crate) const SERVERS: &str = "template_servers";
 pub(crate) const TEAM_JOBS: [&str; 2] = [MARK_SECRETS, SERVERS];
 pub(crate) const DEFINITION_JOBS: [&str; 3] = ["cluster_export", "cluster_diff", "cluster_apply"];
 /// The config jobs for which a permit (delegated right) cannot be checked at submission, because
-/// they have no parameter `path`. Their job functions restrict themselves to the paths that the
+/// they need no parameter `path`. Their job functions restrict themselves to the paths that the
 /// caller's permits cover.
 const JOBS_WITHOUT_PATH: [&str; 2] = ["config_diff", "config_undo"];
 

@@ -86,6 +86,11 @@ fn concerned_templates(run: &Run, change: &JobRecord) -> Result<Vec<(String, boo
     let Some(revision) = change.result.result_revision.filter(|_| !change.change.is_empty()) else {
         return Ok(locked_templates(&state, change));
     };
+    let touches_templates = change.change.iter().any(|it| it.path.starts_with(SECTION));
+    // Without templates, the old revision need not be rebuilt.
+    if !touches_templates && state.config.get_by_segments(&[SECTION]).is_none() {
+        return Ok(Vec::new());
+    }
     let after = with_config(&state, run.history().config_at_revision(revision)?);
     let before = config::diff::config_before_changes(&after.config, &change.change, 0)?;
     let mut removed = all_templates(&before);

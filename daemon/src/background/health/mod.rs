@@ -24,7 +24,6 @@ use tiebeam_history::timeline::{Problem, kinds};
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::shared::node_facts::{NodeFacts, late_problem};
 use tiebeam_proto::chain::to_text as text_of;
-use tiebeam_proto::limits::CONFIG_LIMITS;
 use tiebeam_proto::phrases::NO_MASTER;
 use tiebeam_proto::record::Archived;
 use tiebeam_proto::time::Time;
@@ -286,14 +285,12 @@ fn crash_problems(engine: &Engine, add: features::AddProblem<'_>) {
 }
 
 fn config_size_problem(state: &State) -> Option<String> {
-    let percent = state.config.size_bytes() * 100 / CONFIG_LIMITS.1;
+    let (percent, limit) = state.size_limit().percent_used(&state.config);
     (percent >= size_limit::WARN_PERCENT).then(|| {
-        let mib = CONFIG_LIMITS.1 >> 20;
         let (path, bytes) = size_limit::largest_path(&state.config).unwrap_or_default();
         format!(
-            "the configuration has {percent} % of its {mib} MiB: {}. The largest path is {path}, \
-             with {} KiB",
-            size_limit::FULL_CONFIG_HINT,
+            "the configuration has {percent} % of its {limit}: delete values. The largest path is \
+             {path}, with {} KiB",
             bytes >> 10
         )
     })

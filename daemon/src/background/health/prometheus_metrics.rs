@@ -11,7 +11,6 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use std::sync::atomic::Ordering;
-use tiebeam_proto::limits::CONFIG_LIMITS;
 
 /// Renders this node's metrics in the Prometheus text format.
 pub fn render_metrics(engine: &Engine) -> String {
@@ -133,7 +132,8 @@ fn collect_gauges(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
         ),
         ("config_revision", "Revision of the configuration", state.revision),
         ("config_bytes", "Bytes of the configuration", count(state.config.size_bytes())),
-        ("config_bytes_max", "Bytes that users may give it", count(CONFIG_LIMITS.1)),
+        ("config_bytes_max", "Bytes that users may give it", count(state.size_limit().bytes)),
+        ("config_values", "Values in the configuration", count(state.config.root().value_count())),
         ("published_revision", "Revision of the published file", engine.published.revision()),
         ("live_jobs", "Jobs that are not archived", count(state.jobs.len())),
         ("waiting_jobs", "Jobs that wait for locks", count(state.waiting.len())),

@@ -16,6 +16,7 @@ use tiebeam_core::{ConfigPath, State, feature_level};
 use tiebeam_history::timeline::Problem;
 use tiebeam_jobs::framework::servers::{self, Present, Server, ServerState, Survey, Watcher};
 use tiebeam_jobs::framework::turns::{culprits, mark_held_up};
+use tiebeam_proto::limits::VALUES_BYTES_MAX;
 use tiebeam_proto::rollout::values_version;
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -53,10 +54,14 @@ impl PeerRequest for ReportsRequest {
 fn present_values(engine: &Engine, state: &State, paths: &[String]) -> Present {
     let (mut digests, mut revisions, mut written) = (Vec::new(), BTreeMap::new(), 0);
     for path in paths.iter().map(|path| ConfigPath::from_unchecked(path)) {
-        digests.push(match engine.value_digests.shared(state, &path, Form::Exact) {
-            Some(shared) => shared.digest.clone(),
-            None => Form::Exact.encode(state.config.redacted_value(&path).as_ref()).digest,
-        });
+        // No server can read so much, so none has its present version.
+        let node = state.config.get(&path).filter(|it| it.size_bytes() <= VALUES_BYTES_MAX);
+        digests.push(
+            match node.and_then(|_| engine.value_digests.shared(state, &path, Form::Exact)) {
+                Some(shared) => shared.digest.clone(),
+                None => Form::Exact.encode(node.map(|it| it.to_redacted_value()).as_ref()).digest,
+            },
+        );
         revisions.insert(path.to_string(), state.config.revision_at_or_above(&path));
         written = written.max(state.config.revision_at(&path).unwrap_or(0));
     }

@@ -9,21 +9,20 @@ use async_trait::async_trait;
 use serde_json::Value;
 use std::sync::Arc;
 use tiebeam_core::apply::cluster_recovery::GAP;
-use tiebeam_core::apply::history_truncation::TREE_EVERY;
+use tiebeam_core::apply::tree_copies::TREE_EVERY;
 use tiebeam_core::{ConfigPath, ConfigTree, State, config};
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::framework::environment::{Clock, History};
 use tiebeam_jobs::reader::HistoryReadFn;
 use tiebeam_proto::canonical;
 use tiebeam_proto::checkpoint::SignedCheckpoint;
-use tiebeam_proto::record::JobRecord;
+use tiebeam_proto::record::{FullTree, JobRecord, TreePiece};
 use tiebeam_proto::timeline::Seen;
 
-/// The maximum number of changes that are undone to rebuild an old configuration from a later full
-/// copy. The history stores a full copy every `TREE_EVERY` revisions. If the next copy has not
-/// reached the history yet, the rebuild starts from the current configuration, which is further
-/// away. The limit is therefore twice `TREE_EVERY`.
-const UNDO_STEPS_MAX: u64 = 2 * TREE_EVERY;
+/// A rebuild over more revisions than this first hands the thread's other tasks on.
+const QUICK_REVISIONS: u64 = 32;
+/// Reading so many bytes of a copy takes about as long as reverting one revision.
+const COPY_BYTES_PER_REVISION: usize = 4096;
 
 #[async_trait]
 impl History for DaemonJobEnvironment {
@@ -61,29 +60,10 @@ impl History for DaemonJobEnvironment {
 
     fn config_at_revision(&self, revision: u64) -> Result<ConfigTree, JobError> {
         let state = self.engine.applied.state();
-        let unknown = || {
-            let newest = state.revision;
-            let text = format!(
-                "unknown_revision: revision {revision} is not kept; the newest is {newest}"
-            );
-            JobError::Failed(text)
-        };
-        if revision == 0 || revision > state.revision {
-            return Err(unknown());
+        match state.revision.saturating_sub(revision) {
+            ..=QUICK_REVISIONS => self.rebuild(&state, revision),
+            _ => tokio::task::block_in_place(|| self.rebuild(&state, revision)),
         }
-        let (mut tree, mut at) = self.nearest_full_config(&state, revision)?;
-        // A parsed record can take many megabytes, so only one is held at a time.
-        for _ in 0..=UNDO_STEPS_MAX {
-            if at <= revision {
-                break;
-            }
-            let record = self.record_of_revision(at)?.ok_or_else(unknown)?;
-            tree = config::diff::config_before_changes(&tree, &record.change, at)?;
-            at = previous_revision(at, &record);
-        }
-        // A restore or recovery makes the revision numbers jump ahead. If the loop stepped past
-        // `revision`, that number was skipped and never existed.
-        if at == revision { Ok(tree) } else { Err(unknown()) }
     }
 
     fn path_at_revision(&self, path: &ConfigPath, revision: u64) -> Result<ConfigTree, JobError> {
@@ -115,28 +95,79 @@ impl History for DaemonJobEnvironment {
 }
 
 impl DaemonJobEnvironment {
-    /// Returns the first full configuration that is available at or after `revision`, with its
-    /// revision. That is either a copy stored in the history or the current configuration.
+    fn rebuild(&self, state: &State, revision: u64) -> Result<ConfigTree, JobError> {
+        let unknown = || {
+            let newest = state.revision;
+            let text = format!(
+                "unknown_revision: revision {revision} is not kept; the newest is {newest}"
+            );
+            JobError::Failed(text)
+        };
+        let is_far = state.revision.saturating_sub(revision) > QUICK_REVISIONS;
+        if revision == 0 || revision > state.revision || is_far && !self.has_successor(revision)? {
+            return Err(unknown());
+        }
+        let (mut tree, mut at) = self.nearest_full_config(state, revision)?;
+        // A parsed record can take many megabytes, so only one is held at a time.
+        while at > revision {
+            let record = self.record_of_revision(at)?.ok_or_else(unknown)?;
+            tree = config::diff::config_before_changes(&tree, &record.change, at)?;
+            at = previous_revision(at, &record);
+        }
+        if at == revision { Ok(tree) } else { Err(unknown()) }
+    }
+
+    /// It has none if it was cut from the history, or if a restore has skipped its number.
+    fn has_successor(&self, revision: u64) -> Result<bool, JobError> {
+        if self.record_of_revision(revision + 1)?.is_some() {
+            return Ok(true);
+        }
+        let restore = self.record_of_revision((revision + 1).next_multiple_of(GAP))?;
+        Ok(restore.is_some_and(|it| it.scheduling.base_revision == revision))
+    }
+
+    /// The best start for a rebuild of `revision`, with its own revision: a copy in the history, or
+    /// the present configuration.
     fn nearest_full_config(
         &self,
         state: &State,
         revision: u64,
     ) -> Result<(ConfigTree, u64), JobError> {
-        // The history stores a full configuration at every revision that is a multiple of
-        // `TREE_EVERY`. It also stores one for the first revision after a restore or recovery, at
-        // which the revision numbers jump to the next multiple of `GAP`.
-        for full in [revision.next_multiple_of(TREE_EVERY), revision.next_multiple_of(GAP)] {
-            if full >= state.revision {
-                continue;
-            }
-            let found = record_lookup::stored_full_config_at(&self.engine, full);
-            let found = found.map_err(|error| log_internal_error("read the history", &error))?;
-            if let Some(record) = found {
-                let tree = ConfigTree::new().set(&ConfigPath::root(), &record.tree.config, full)?;
+        let cost = (state.config.size_bytes() / COPY_BYTES_PER_REVISION) as u64;
+        let mut full = revision.next_multiple_of(TREE_EVERY);
+        while full + cost < state.revision {
+            if let Some(tree) = self.stored_copy(state, full)? {
                 return Ok((tree, full));
             }
+            let is_made = self.record_of_revision(full)?.is_some();
+            full = (full + 1).next_multiple_of(if is_made { TREE_EVERY } else { GAP });
         }
         Ok((state.config.clone(), state.revision))
+    }
+
+    /// Returns `None` if the revision has no copy, or not yet all of its pieces.
+    fn stored_copy(&self, state: &State, revision: u64) -> Result<Option<ConfigTree>, JobError> {
+        let (root, mut tree) = (ConfigPath::root(), ConfigTree::new());
+        let (mut found, mut count) = (0, None);
+        // Revisions are not always archived in their order.
+        for after in revision..state.revision.min(revision + TREE_EVERY) {
+            let record = self.engine.history.tree_after(after);
+            let record = record.map_err(|error| log_internal_error("read the history", &error))?;
+            match record.map(|it| it.tree).filter(|it| it.revision == revision) {
+                None if found == 0 => break,
+                None => continue,
+                Some(FullTree { config, piece, .. }) => {
+                    tree = tree.with_piece(&root, &config, &state.config)?;
+                    let piece = piece.unwrap_or(TreePiece { is_last: true, number: 0 });
+                    (found, count) =
+                        (found + 1, count.or(piece.is_last.then_some(piece.number + 1)));
+                }
+            }
+            if count == Some(found) {
+                return Ok(Some(tree));
+            }
+        }
+        Ok(None)
     }
 }
 

@@ -74,7 +74,7 @@ fn assert_restored(restored: &ClusterRestoreReport, data: &Path, old: &State) {
     let record = history.history.job_record(&format!("31.{GAP}")).unwrap().expect("the restore");
     let record: Value = serde_json::from_slice(&record.canonical).unwrap();
     assert_eq!(record["parameters"]["backup"], json!(restored.digest));
-    let tree = history.history.full_config_at(GAP).unwrap().expect("a full tree");
+    let tree = history.history.tree_after(GAP).unwrap().expect("a full tree");
     assert_eq!(tree.tree.config["app"]["n104"], json!(104));
     history.stop().unwrap();
 }

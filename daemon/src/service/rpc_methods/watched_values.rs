@@ -14,12 +14,10 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::keys::KeyMatch;
+use tiebeam_proto::limits::VALUES_BYTES_MAX;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError};
 use tiebeamd_front::service_trait::RpcCallContext;
 use tokio::time::Instant;
-
-/// Only paths that overlap can exceed this.
-const ANSWER_BYTES_MAX: usize = 2 * tiebeam_proto::limits::CONFIG_LIMITS.1;
 
 pub(super) struct WatchedValues<'a> {
     pub interest: Interest<'a>,
@@ -58,8 +56,12 @@ impl WatchedValues<'_> {
     pub async fn read(&self, state: &Arc<State>) -> Result<Vec<Entry>, RpcError> {
         let Interest { engine, paths, .. } = self.interest;
         let nodes = paths.iter().filter_map(|path| state.config.get(path));
-        if nodes.map(|node| node.size_bytes()).sum::<usize>() > ANSWER_BYTES_MAX {
-            let text = "the paths repeat too much: leave out those that lie below another one";
+        if nodes.map(|node| node.size_bytes()).sum::<usize>() > VALUES_BYTES_MAX {
+            let text = format!(
+                "the paths have more than {} MiB: leave out those that lie below another one, or \
+                 ask for smaller ones",
+                VALUES_BYTES_MAX >> 20
+            );
             return Err(RpcError::new(ErrorCode::TooLarge, text).field("paths"));
         }
         let mut entries = Vec::with_capacity(paths.len());

@@ -118,18 +118,17 @@ impl History {
         floor
     }
 
-    /// The full configuration at a revision. Only some revisions have such a copy, which directly
-    /// follows the record of the job that created the revision. Returns `None` if there is no copy
-    /// or it is missing on this node.
+    /// The copy of the configuration, or the piece of one, that directly follows the record of this
+    /// revision. Returns `None` if there is none, or it is missing on this node.
     ///
     /// # Errors
     /// Fails on corruption, an I/O error or an index error.
-    pub fn full_config_at(&self, revision: u64) -> Result<Option<TreeRecord>, HistoryError> {
+    pub fn tree_after(&self, revision: u64) -> Result<Option<TreeRecord>, HistoryError> {
         let Some(job_record) = self.revision_record(revision)? else {
             return Ok(None);
         };
         let next = self.record(job_record.link.index + 1)?;
         let tree = next.and_then(|next| tiebeam_proto::whole_floats::read_tree(&next.canonical));
-        Ok(tree.filter(|record: &TreeRecord| record.tree.revision == revision))
+        Ok(tree.filter(|it| it.tree.revision == revision || it.tree.piece.is_some()))
     }
 }

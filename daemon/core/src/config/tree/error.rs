@@ -4,7 +4,7 @@
 //! must be identical on nodes of different versions.
 
 use crate::config::path::ConfigPath;
-use tiebeam_proto::limits::CONFIG_LIMITS;
+use tiebeam_proto::limits::{CONFIG_LIMITS, DIFF_BYTES_MAX, VALUES_BYTES_MAX};
 
 /// The reason why a change of the tree is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -15,8 +15,17 @@ pub enum TreeError {
     #[error("the value at {at} has {bytes} bytes; at most {bytes_max} are allowed")]
     ValueTooLarge { at: ConfigPath, bytes: usize, bytes_max: usize },
     /// The tree would be too large.
-    #[error("the configuration would have {0} bytes of {max} allowed", max = CONFIG_LIMITS.1)]
-    TreeTooLarge(usize),
+    #[error("the configuration would have {bytes} bytes of {bytes_max} allowed")]
+    TreeTooLarge { bytes: usize, bytes_max: usize },
+    #[error("the configuration would have {values} values of {values_max} allowed")]
+    TooManyValues { values: usize, values_max: usize },
+    /// Its undo would not fit into an entry of the log.
+    #[error(
+        "one change may add or take away {} MiB of values, and its diff may have {} MiB",
+        VALUES_BYTES_MAX >> 20,
+        DIFF_BYTES_MAX >> 20
+    )]
+    ChangeTooLarge,
     /// The tree would be too deep.
     #[error("{0} is nested deeper than {max} levels", max = CONFIG_LIMITS.2)]
     TooDeep(ConfigPath),

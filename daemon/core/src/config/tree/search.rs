@@ -19,11 +19,11 @@ fn collect(
     is_wanted: &dyn Fn(&Value) -> bool,
     found: &mut Vec<ConfigPath>,
 ) {
-    match node.as_map() {
-        Some(map) => {
-            map.iter().for_each(|(name, it)| collect(at.child(name), it, is_wanted, found))
+    for (name, child) in node.children() {
+        match &**child {
+            TreeNode::Map(_) => collect(at.child(name), child, is_wanted, found),
+            TreeNode::Leaf(leaf) if is_wanted(&leaf.value) => found.push(at.child(name)),
+            TreeNode::Leaf(_) => {}
         }
-        None if is_wanted(&node.to_sealed_value()) => found.push(at),
-        None => {}
     }
 }

@@ -144,7 +144,7 @@ fn a_full_tree_is_found_after_the_record_of_its_revision() {
     let trees = |history: &History| {
         for (revision, there) in [(100, true), (99, false), (200, true), (101, false), (999, false)]
         {
-            let found = history.full_config_at(revision).unwrap();
+            let found = history.tree_after(revision).unwrap();
             assert_eq!(found.is_some(), there, "{revision}");
             let config = found.map(|record| record.tree.config["app"]["n"].clone());
             assert_eq!(config, there.then(|| json!(revision)));
