@@ -8,10 +8,12 @@
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions, Permissions},
-    io::{self, Write},
+    io::{self, Read, Write},
     os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
 };
+
+const SYNC_BYTES: usize = 4 << 20;
 
 /// A small file or its folder could not be written durably.
 #[derive(Debug, thiserror::Error)]
@@ -91,8 +93,16 @@ pub fn replace_atomically(
     bytes: &[u8],
     mode: u32,
 ) -> Result<(), DurableFileWriteError> {
+    replace_from(path, bytes, mode)
+}
+
+/// As [`replace_atomically`], with the content of a reader.
+///
+/// # Errors
+/// As there.
+pub fn replace_from(path: &Path, from: impl Read, mode: u32) -> Result<(), DurableFileWriteError> {
     let temporary = temporary_path(path);
-    let written = write_temporary(&temporary, bytes, mode)
+    let written = write_temporary(&temporary, from, mode)
         .and_then(|()| fs::rename(&temporary, path).map_err(io_error("replace", path)));
     if let Err(error) = written {
         // Clean up on a best-effort basis, and report the original error.
@@ -102,7 +112,11 @@ pub fn replace_atomically(
     sync_folder(path.parent().unwrap_or(Path::new(".")))
 }
 
-fn write_temporary(temporary: &Path, bytes: &[u8], mode: u32) -> Result<(), DurableFileWriteError> {
+fn write_temporary(
+    temporary: &Path,
+    mut from: impl Read,
+    mode: u32,
+) -> Result<(), DurableFileWriteError> {
     // Remove any file that already has the temporary name. The name contains this process's pid, so
     // such a file is the leftover of a crashed process that had the same pid.
     let _ = fs::remove_file(temporary);
@@ -114,8 +128,17 @@ fn write_temporary(temporary: &Path, bytes: &[u8], mode: u32) -> Result<(), Dura
         .map_err(io_error("make", temporary))?;
     file.set_permissions(Permissions::from_mode(mode))
         .map_err(io_error("set the mode of", temporary))?;
-    file.write_all(bytes).map_err(io_error("write", temporary))?;
-    file.sync_all().map_err(io_error("sync", temporary))
+    // One long sync at the end would hold up the syncs of other files on this disk.
+    let mut piece = Vec::new();
+    loop {
+        piece.clear();
+        let read = from.by_ref().take(SYNC_BYTES as u64).read_to_end(&mut piece);
+        read.and_then(|_| file.write_all(&piece)).map_err(io_error("write", temporary))?;
+        file.sync_all().map_err(io_error("sync", temporary))?;
+        if piece.len() < SYNC_BYTES {
+            return Ok(());
+        }
+    }
 }
 
 fn temporary_path(path: &Path) -> PathBuf {

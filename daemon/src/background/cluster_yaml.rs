@@ -8,34 +8,29 @@
 //!
 //! The newest `cluster-<revision>.yaml` is a hard link, so that the text is written only once.
 
+use super::cluster_yaml_text::{ClusterYaml, Fragments, is_manually_edited};
 use crate::engine::Engine;
-use parking_lot::Mutex;
-use serde_json::Value;
-use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::State;
-use tiebeam_core::config::tree::{Hash, MapKey, MapNode, TreeNode};
-use tiebeam_proto::canonical::hex;
-use tiebeam_proto::chain::sha256;
-use tiebeam_proto::{jobfile, report};
+use tiebeam_proto::limits::SMALL_CONFIG_BYTES;
+use tiebeam_proto::report;
 use tiebeamd_store::{durable_file, pacing};
 
 /// Minimum interval between two publications.
 const PUBLISH_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// A large file is published less often, to spare the disk: a second for each MB, up to this pause.
+/// Beyond [`SMALL_CONFIG_BYTES`] it grows with the configuration.
 const SIZE_PAUSE_MAX: Duration = Duration::from_secs(2);
-/// A larger map is rendered and cached key by key. Each publication visits every fragment, so a
-/// service of ordinary size must be only one.
-const FRAGMENT_BYTES_MAX: usize = 32 << 10;
 /// The interval for comparing the file with the published content.
 const COMPARE_EVERY: Duration = Duration::from_secs(20);
 /// Number of published revisions, and of edited files, that are retained.
 const FILES_MAX: usize = 10;
+/// The bytes of the published revisions before the newest.
+const OLD_BYTES_MAX: u64 = 128 << 20;
 /// The subdirectory of the data directory that holds the published configuration.
 pub const FOLDER: &str = "config";
 /// The published file.
@@ -51,102 +46,20 @@ pub enum ClusterYamlWriteError {
     Folder(PathBuf, #[source] std::io::Error),
 }
 
-/// Caches the YAML of small subtrees, most of which are unchanged in the next revision.
-#[derive(Default)]
-struct ConfigYamlRenderCache {
-    fragment: Option<((Hash, u64), String)>,
-    children: BTreeMap<MapKey, ConfigYamlRenderCache>,
-}
-
-impl ConfigYamlRenderCache {
-    fn render_map(&mut self, map: &MapNode, indent: &str, out: &mut String) {
-        let mut before = std::mem::take(self).children;
-        let render = |(name, node): (&MapKey, &Arc<TreeNode>)| {
-            let mut child = before.remove(name).unwrap_or_default();
-            child.render_entry(name, node, indent, out);
-            (name.clone(), child)
-        };
-        self.children = map.iter().map(render).collect();
-    }
-
-    fn render_entry(&mut self, name: &str, node: &TreeNode, indent: &str, out: &mut String) {
-        if let Some(map) = node.as_map().filter(|_| node.size_bytes() > FRAGMENT_BYTES_MAX) {
-            let empty = render_yaml_entry(name, Value::Object(Default::default()));
-            if let Some(heading) = empty.strip_suffix(" {}\n").filter(|it| !it.contains('\n')) {
-                out.extend([indent, heading, "\n"]);
-                return self.render_map(map, &format!("{indent}  "), out);
-            }
-        }
-        self.children.clear();
-        let key = (node.hash(), node.float_digest());
-        self.fragment.take_if(|(known, _)| *known != key);
-        let (_, text) = self.fragment.get_or_insert_with(|| {
-            let lines = render_yaml_entry(name, node.to_redacted_value());
-            let indented = |line| [if line == "\n" { "" } else { indent }, line];
-            (key, lines.split_inclusive('\n').flat_map(indented).collect())
-        });
-        out.push_str(text);
-    }
-}
-
-/// Renders a map with the single key `name` as YAML.
-fn render_yaml_entry(name: &str, value: Value) -> String {
-    jobfile::yaml(&Value::Object([(name.to_owned(), value)].into_iter().collect()))
-}
-
-/// Renders the configuration as YAML from cached fragments. The result is the same as rendering it
-/// in one pass.
-fn render_config_body(root: &MapNode, cache: &mut ConfigYamlRenderCache) -> String {
-    if root.is_empty() {
-        return "{}\n".to_owned();
-    }
-    // Each buffer that is outgrown would be copied, and cost fresh pages.
-    let mut body =
-        String::with_capacity(2 * root.iter().map(|(_, it)| it.size_bytes()).sum::<usize>());
-    cache.render_map(root, "", &mut body);
-    body
-}
-
-/// Renders the content of the published file for `state`.
-pub fn render_cluster_yaml(state: &State) -> String {
-    render_file_with_cache(state, &mut ConfigYamlRenderCache::default())
-}
-
-fn render_file_with_cache(state: &State, cache: &mut ConfigYamlRenderCache) -> String {
-    let revision = state.revision;
-    let mut text = state
-        .config
-        .root()
-        .as_map()
-        .map_or_else(String::new, |root| render_config_body(root, cache));
-    let checksum = hex(&sha256(&[text.as_bytes()]));
-    let root = hex(&state.config.hash());
-    let header = format!(
-        "# The configuration of cluster {}, published by tiebeamd: do not edit, use its jobs.\n\
-         # revision: {revision}\n# root: sha256:{root}\n# checksum: sha256:{checksum}\n",
-        state.cluster.name
-    );
-    text.insert_str(0, &header);
-    text
+fn write_file(file: &Path, text: &ClusterYaml) -> Result<(), ClusterYamlWriteError> {
+    durable_file::replace_from(file, text.reader(), 0o600).map_err(ClusterYamlWriteError::Write)
 }
 
 fn write_revision_files(
     folder: &Path,
-    state: &State,
-    cache: &mut ConfigYamlRenderCache,
-) -> Result<String, ClusterYamlWriteError> {
-    let text = render_file_with_cache(state, cache);
+    (revision, text): &(u64, ClusterYaml),
+) -> Result<(), ClusterYamlWriteError> {
     durable_file::ensure_dir(folder, 0o700).map_err(ClusterYamlWriteError::Write)?;
-    let write = |file: &Path| {
-        durable_file::replace_atomically(file, text.as_bytes(), 0o600)
-            .map_err(ClusterYamlWriteError::Write)
-    };
-    let (current, numbered) = (folder.join(FILE), revision_file(folder, state.revision));
-    write(&current)?;
+    let (current, numbered) = (folder.join(FILE), revision_file(folder, *revision));
+    write_file(&current, text)?;
     // The link fails if the name exists, as after a restart, and on some file systems.
-    std::fs::hard_link(&current, &numbered).or_else(|_| write(&numbered))?;
-    prune_numbered_files(folder, "cluster-")?;
-    Ok(text)
+    std::fs::hard_link(&current, &numbered).or_else(|_| write_file(&numbered, text))?;
+    prune_numbered_files(folder, "cluster-", OLD_BYTES_MAX)
 }
 
 fn revision_file(folder: &Path, revision: u64) -> PathBuf {
@@ -158,7 +71,7 @@ fn revision_file(folder: &Path, revision: u64) -> PathBuf {
 fn repair_revision_file(
     folder: &Path,
     edited: &Path,
-    (revision, published): (u64, &str),
+    (revision, published): &(u64, ClusterYaml),
 ) -> std::io::Result<()> {
     let inode = |file: &Path| file.metadata().ok().map(|about| about.ino());
     for (_, name) in list_numbered_files(folder, "cluster-").unwrap_or_default() {
@@ -166,8 +79,7 @@ fn repair_revision_file(
             std::fs::remove_file(folder.join(name))?;
         }
     }
-    durable_file::replace_atomically(&revision_file(folder, revision), published.as_bytes(), 0o600)
-        .map_err(std::io::Error::other)
+    write_file(&revision_file(folder, *revision), published).map_err(std::io::Error::other)
 }
 
 /// Lists the files named `<prefix><number>.yaml`, sorted by number.
@@ -188,10 +100,18 @@ fn list_numbered_files(
     Ok(found)
 }
 
-/// Deletes all but the newest [`FILES_MAX`] files with this prefix.
-fn prune_numbered_files(folder: &Path, prefix: &str) -> Result<(), ClusterYamlWriteError> {
-    let found = list_numbered_files(folder, prefix)?;
-    for (_, name) in found.iter().rev().skip(FILES_MAX) {
+/// Keeps the newest file with this prefix, and the earlier ones that fit [`FILES_MAX`] and `room`.
+fn prune_numbered_files(
+    folder: &Path,
+    prefix: &str,
+    room: u64,
+) -> Result<(), ClusterYamlWriteError> {
+    let (found, mut bytes) = (list_numbered_files(folder, prefix)?, 0);
+    for (place, (_, name)) in found.iter().rev().enumerate().skip(1) {
+        bytes += folder.join(name).metadata().map_or(0, |about| about.len());
+        if place < FILES_MAX && bytes <= room {
+            continue;
+        }
         let removed = std::fs::remove_file(folder.join(name));
         removed.map_err(|error| ClusterYamlWriteError::Folder(folder.to_owned(), error))?;
     }
@@ -219,35 +139,35 @@ pub async fn run_cluster_yaml_publisher(engine: Arc<Engine>) {
         }
     }
     let mut due = engine.applied.watch_due_work();
-    let mut last: Option<(u64, String)> = None;
-    let cache = Arc::new(Mutex::new(ConfigYamlRenderCache::default()));
+    let mut publisher =
+        Publisher { engine: engine.clone(), folder, last: None, cache: Fragments::default() };
     let mut compare = tokio::time::interval(COMPARE_EVERY);
     loop {
-        if last.as_ref().map(|(revision, _)| *revision) != Some(engine.applied.state().revision) {
+        let known = publisher.last.as_ref().map(|(revision, _)| *revision);
+        if known != Some(engine.applied.state().revision) {
             // Changes come in bursts. A file with only the first one would lack the others for a
             // whole pause.
-            let lead = size_pause(last.as_ref()) / 20;
+            let lead = publisher.size_pause().min(SIZE_PAUSE_MAX) / 20;
             tokio::time::sleep(lead).await;
-            let state = engine.applied.state();
-            let pause = publish_cluster_yaml(&engine, &folder, state, &mut last, &cache).await;
-            let pause = pause.max(size_pause(last.as_ref())).saturating_sub(lead);
-            pause_unless_awaited(&engine, pause).await;
+            let Some((back, pause)) = publisher.in_thread(Publisher::publish).await else { return };
+            publisher = back;
+            pause_unless_awaited(&engine, pause.max(publisher.size_pause()).saturating_sub(lead))
+                .await;
         }
         tokio::select! {
-            _ = due.changed() => {}
-            _ = compare.tick() => {
-                if let Some((_, text)) = &last {
-                    restore_file_if_edited(&engine, &folder, text);
-                }
-            }
+            _ = due.changed() => continue,
+            _ = compare.tick() => {}
             () = engine.stop.cancelled() => return,
         }
+        let Some((back, ())) = publisher.in_thread(Publisher::restore_if_edited).await else {
+            return;
+        };
+        publisher = back;
     }
 }
 
-fn size_pause(last: Option<&(u64, String)>) -> Duration {
-    let bytes = last.map_or(0, |(_, text)| text.len() as u64);
-    Duration::from_micros(bytes).min(SIZE_PAUSE_MAX)
+fn pause_max(state: &State) -> Duration {
+    SIZE_PAUSE_MAX.mul_f64((state.config.size_bytes() as f64 / SMALL_CONFIG_BYTES as f64).max(1.0))
 }
 
 /// Every node sees a running `config_wait` in its State, so the job needs no message to hurry them.
@@ -263,87 +183,77 @@ async fn pause_unless_awaited(engine: &Engine, pause: Duration) {
     };
     let mut jobs = engine.applied.watch_due_work_while_jobs_run();
     let rest = pause.saturating_sub(PUBLISH_INTERVAL_MIN);
-    let _ = tokio::time::timeout(rest, jobs.wait_for(is_awaited)).await;
+    let awaited = tokio::time::timeout(rest, jobs.wait_for(is_awaited));
+    engine.stop.run_until_cancelled(async { drop(awaited.await) }).await;
 }
 
-/// Returns the pause that is due before the next write.
-async fn publish_cluster_yaml(
-    engine: &Arc<Engine>,
-    folder: &Path,
-    state: Arc<State>,
-    last: &mut Option<(u64, String)>,
-    cache: &Arc<Mutex<ConfigYamlRenderCache>>,
-) -> Duration {
-    // If somebody has edited `cluster.yaml` by hand, save the edited file before it is overwritten.
-    let file = folder.join(FILE);
-    if !last.as_ref().is_some_and(|(_, text)| has_content(&file, text))
-        && std::fs::read(&file).is_ok_and(|bytes| is_manually_edited(&bytes))
-    {
-        let (revision, text) =
-            last.clone().unwrap_or_else(|| (state.revision, render_cluster_yaml(&state)));
-        back_up_manual_edit(engine, folder, revision, &text);
+struct Publisher {
+    engine: Arc<Engine>,
+    folder: PathBuf,
+    /// What the file should have, with its revision.
+    last: Option<(u64, ClusterYaml)>,
+    cache: Fragments,
+}
+
+impl Publisher {
+    /// Returns `None` if the work has panicked.
+    async fn in_thread<T: Send + 'static>(
+        mut self,
+        work: fn(&mut Publisher) -> T,
+    ) -> Option<(Publisher, T)> {
+        let run = move || {
+            let result = work(&mut self);
+            (self, result)
+        };
+        tokio::task::spawn_blocking(run).await.ok()
     }
-    let directory = folder.to_owned();
-    let snapshot = state.clone();
-    let cache = cache.clone();
-    let written = tokio::task::spawn_blocking(move || {
-        let work = pacing::Work::begin();
-        (write_revision_files(&directory, &snapshot, &mut cache.lock()), work.pause())
-    })
-    .await;
-    let Ok((written, pause)) = written else { return Duration::ZERO };
-    match written {
-        Ok(text) => {
-            engine.published.set(state.revision);
-            *last = Some((state.revision, text));
+
+    fn size_pause(&self) -> Duration {
+        let bytes = self.last.as_ref().map_or(0, |(_, text)| text.bytes() as u64);
+        Duration::from_micros(bytes).min(pause_max(&self.engine.applied.state()))
+    }
+
+    /// Returns the pause that is due before the next write.
+    fn publish(&mut self) -> Duration {
+        let Publisher { engine, folder, last, cache } = self;
+        let (work, state, file) =
+            (pacing::Work::begin(), engine.applied.state(), folder.join(FILE));
+        let next = (state.revision, ClusterYaml::with_cache(&state, cache));
+        if !last.as_ref().is_some_and(|(_, text)| text.is_in(&file))
+            && File::open(&file).is_ok_and(is_manually_edited)
+        {
+            back_up_manual_edit(engine, folder, last.as_ref().unwrap_or(&next));
         }
-        Err(error) => {
-            engine.published.record_failure();
-            tracing::error!(error = %report::chain(&error), "config not published");
+        match write_revision_files(folder, &next) {
+            Ok(()) => {
+                engine.published.set(state.revision);
+                *last = Some(next);
+            }
+            Err(error) => {
+                engine.published.record_failure();
+                tracing::error!(error = %report::chain(&error), "config not published");
+            }
+        }
+        work.pause(pause_max(&state))
+    }
+
+    fn restore_if_edited(&mut self) {
+        let file = self.folder.join(FILE);
+        let Some(last) = self.last.as_ref().filter(|(_, text)| !text.is_in(&file)) else { return };
+        back_up_manual_edit(&self.engine, &self.folder, last);
+        if let Err(error) = write_file(&file, &last.1) {
+            tracing::error!(error = %report::chain(&error), "config not put back");
         }
     }
-    pause
 }
 
-/// Compares piece by piece, because a buffer for the whole file would cost more than its reading.
-fn has_content(file: &Path, text: &str) -> bool {
-    let Ok(mut file) = File::open(file) else { return false };
-    let mut buffer = [0; 32 << 10];
-    file.metadata().is_ok_and(|about| about.len() == text.len() as u64)
-        && text.as_bytes().chunks(buffer.len()).all(|expected| {
-            let piece = &mut buffer[..expected.len()];
-            file.read_exact(piece).is_ok() && piece == expected
-        })
-}
-
-/// Whether a published file was edited, which is the case if the checksum in its header does not
-/// match its body.
-fn is_manually_edited(file: &[u8]) -> bool {
-    let text = String::from_utf8_lossy(file);
-    let checksum = text.lines().take(6).find_map(|line| line.strip_prefix("# checksum: sha256:"));
-    let header: usize =
-        text.split_inclusive('\n').take_while(|line| line.starts_with('#')).map(str::len).sum();
-    let body = text.get(header..).unwrap_or_default();
-    checksum != Some(hex(&sha256(&[body.as_ref()])).as_str())
-}
-
-fn restore_file_if_edited(engine: &Arc<Engine>, folder: &Path, published: &str) {
-    let file = folder.join(FILE);
-    if has_content(&file, published) {
-        return;
-    }
-    back_up_manual_edit(engine, folder, engine.published.revision(), published);
-    if let Err(error) = durable_file::replace_atomically(&file, published.as_bytes(), 0o600) {
-        tracing::error!(error = %report::chain(&error), "config not put back");
-    }
-}
-
-fn back_up_manual_edit(engine: &Arc<Engine>, folder: &Path, revision: u64, published: &str) {
+fn back_up_manual_edit(engine: &Arc<Engine>, folder: &Path, published: &(u64, ClusterYaml)) {
+    let revision = published.0;
     let seconds = u64::try_from(crate::local::wall_clock::wall_now().0 / 1_000_000).unwrap_or(0);
     let backup = manual_edit_backup_path(folder, seconds);
     engine.metrics.hand_edits.inc();
     let renamed = std::fs::rename(folder.join(FILE), &backup);
-    if let Err(error) = repair_revision_file(folder, &backup, (revision, published)) {
+    if let Err(error) = repair_revision_file(folder, &backup, published) {
         tracing::warn!(%error, revision, "the numbered file may have the edit");
     }
     let name = backup.file_name().filter(|_| renamed.is_ok());
@@ -358,7 +268,7 @@ fn back_up_manual_edit(engine: &Arc<Engine>, folder: &Path, revision: u64, publi
         ),
         Err(error) => tracing::warn!(%error, revision, "the published configuration is gone"),
     }
-    if let Err(error) = prune_numbered_files(folder, "edited-") {
+    if let Err(error) = prune_numbered_files(folder, "edited-", u64::MAX) {
         tracing::warn!(error = %report::chain(&error), "cannot thin out edited files");
     }
 }
@@ -366,8 +276,6 @@ fn back_up_manual_edit(engine: &Arc<Engine>, folder: &Path, revision: u64, publi
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
-    use tiebeam_core::{ConfigPath as Place, ConfigTree};
     use tiebeamd_store::durable_file::scratch::ScratchFolder;
 
     #[test]
@@ -377,7 +285,7 @@ mod tests {
             let kept = manual_edit_backup_path(folder.path(), seconds);
             assert!(!kept.exists(), "{}", kept.display());
             std::fs::write(&kept, "a: 1").unwrap();
-            prune_numbered_files(folder.path(), "edited-").unwrap();
+            prune_numbered_files(folder.path(), "edited-", u64::MAX).unwrap();
             kept
         };
         // Edits within the same second get distinct names, too.
@@ -387,80 +295,13 @@ mod tests {
     }
 
     #[test]
-    fn an_edited_file_is_distinguished_from_a_published_one() {
-        let published = render_cluster_yaml(&tiebeam_core::fixture::single_node_state());
-        assert!(!is_manually_edited(published.as_bytes()));
-        assert!(is_manually_edited(published.replacen("admin", "nimda", 1).as_bytes()));
-        assert!(is_manually_edited(format!("{published}# mine\n").as_bytes()));
-        assert!(is_manually_edited(b"") && is_manually_edited(b"a: 1\n"));
-        let latin_1 = [published.as_bytes(), b"caf\xe9: 1\n"].concat();
-        assert!(is_manually_edited(&latin_1), "an editor need not write UTF-8");
-    }
-
-    #[test]
-    fn any_difference_of_a_large_file_is_found() {
+    fn old_revisions_are_kept_while_they_fit() {
         let folder = ScratchFolder::new();
-        let (file, text) = (folder.path().join(FILE), "a: 1\n".repeat(20_000));
-        assert!(!has_content(&file, &text));
-        std::fs::write(&file, &text).unwrap();
-        assert!(has_content(&file, &text));
-        for other in [format!("{text}\n"), text[1..].to_owned(), format!("{}!", &text[..99_999])] {
-            assert!(!has_content(&file, &other));
-        }
-    }
-
-    #[test]
-    fn cached_rendering_matches_rendering_in_one_pass() {
-        let mut pieces = ConfigYamlRenderCache::default();
-        let mut tree = ConfigTree::new();
-        let mut check = |tree: &ConfigTree| {
-            let whole = jobfile::yaml(&tree.root().to_redacted_value());
-            assert_eq!(render_config_body(tree.root().as_map().unwrap(), &mut pieces), whole);
-            pieces.children.len()
-        };
-        assert_eq!(check(&tree), 0);
-        let lines = "first\n\n  indented\n\nlast\n";
-        for (nth, value) in [
-            json!({"on": {"yes": lines, "1": [[], {}, [1, {"a": lines}], "- x"]}, "~": null}),
-            json!({"a: b": " led", "#": "trailing ", "empty": "", "e": {}, "l": []}),
-            json!({"x".repeat(300): "long key", "": 1.5, "tab\there": "\t"}),
-            json!({"deep": {"deeper": {"deepest": "two\nlines", "b": true}}, "q": "'\"\u{e9}"}),
-            json!({"breaks": "a\nb\u{2028}c", "more": "a\nb\u{85}c\n\u{2029}d"}),
-            json!("no map"),
-            json!({}),
-        ]
-        .into_iter()
-        .enumerate()
-        {
-            let mut value = value;
-            if let Some(object) = value.as_object_mut() {
-                // No name in a configuration is empty or holds a control character.
-                object.retain(|name, _| !name.is_empty() && !name.chars().any(char::is_control));
-            }
-            let at = Place::parse(["app", "true", "a b"][nth % 3]).unwrap();
-            tree = tree.set(&at, &value, nth as u64).unwrap();
-            check(&tree);
-        }
-        let changed = tree.set(&Place::parse("app/deep").unwrap(), &json!(lines), 9).unwrap();
-        check(&changed);
-        let gone = changed.without_path(&Place::parse("app").unwrap(), 10).unwrap();
-        assert_eq!(check(&gone), 2, "what is gone is forgotten");
-    }
-
-    #[test]
-    fn fragments_of_large_maps_give_the_text_of_one_pass() {
-        use serde_json::json;
-        use tiebeam_core::config::{path::path, tree::ConfigTree};
-        let host = json!({"motd": " a\n\nb\n", "ports": [1, {"a": []}], "none": {}});
-        let hosts = Value::from_iter((0..900).map(|n| (format!("h {n}: x"), host.clone())));
-        let flat = Value::from_iter((0..4000).map(|n| (n.to_string(), n)));
-        assert!([&hosts, &flat].iter().all(|it| it.to_string().len() > FRAGMENT_BYTES_MAX));
-        let mut tree = ConfigTree::new();
-        let mut cache = ConfigYamlRenderCache::default();
-        for value in [json!({"a": hosts, "k".repeat(200): hosts}), hosts, flat, host] {
-            tree = tree.set(&path(&["app", "yes"]), &value, 1).unwrap();
-            let body = render_config_body(tree.root().as_map().unwrap(), &mut cache);
-            assert_eq!(body, jobfile::yaml(&tree.root().to_redacted_value()));
+        (1..=5).for_each(|it| std::fs::write(revision_file(folder.path(), it), [0; 10]).unwrap());
+        for (room, kept) in [(29, vec![3, 4, 5]), (9, vec![5])] {
+            prune_numbered_files(folder.path(), "cluster-", room).unwrap();
+            let found = list_numbered_files(folder.path(), "cluster-").unwrap();
+            assert_eq!(Vec::from_iter(found.into_iter().map(|it| it.0)), kept);
         }
     }
 }

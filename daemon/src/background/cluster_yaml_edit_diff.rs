@@ -8,8 +8,7 @@ use tiebeam_core::ConfigPath;
 use tiebeam_core::node_anomaly_notices::{NAME_BYTES_MAX, PATHS_MAX};
 use tiebeam_proto::yaml;
 
-/// Maximum size of an edited file that is read. The largest allowed configuration takes about half
-/// of this size as YAML.
+/// A larger file is kept, but its paths are not named, because parsing it takes too much memory.
 const FILE_BYTES_MAX: u64 = 32 << 20;
 
 /// Returns the first paths at which `edited` differs from the published revision named in its
@@ -18,7 +17,7 @@ const FILE_BYTES_MAX: u64 = 32 << 20;
 pub fn edited_config_paths(folder: &FilePath, edited: &FilePath) -> Option<Vec<String>> {
     let read = |file: &FilePath| {
         let fits = std::fs::metadata(file).ok()?.len() <= FILE_BYTES_MAX;
-        std::fs::read_to_string(file).ok().filter(|_| fits)
+        fits.then(|| std::fs::read_to_string(file).ok())?
     };
     let text = read(edited)?;
     let revision: u64 =

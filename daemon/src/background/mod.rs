@@ -5,6 +5,7 @@ pub mod certificates;
 pub mod cluster_event_detection;
 pub mod cluster_yaml;
 mod cluster_yaml_edit_diff;
+mod cluster_yaml_text;
 pub mod disk_space_monitor;
 pub mod health;
 pub mod history_checkpoints;

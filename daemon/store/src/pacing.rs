@@ -6,7 +6,7 @@ use rustix::time::{ClockId, clock_gettime};
 use std::time::Duration;
 
 const PAUSE_FACTOR: u32 = 19;
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+pub const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// Work on the current thread.
 pub struct Work(Duration);
@@ -20,13 +20,13 @@ impl Work {
         Work(cpu_time())
     }
 
-    pub fn pause(self) -> Duration {
-        pause_after(cpu_time().saturating_sub(self.0))
+    pub fn pause(self, longest: Duration) -> Duration {
+        pause_after(cpu_time().saturating_sub(self.0), longest)
     }
 }
 
-fn pause_after(cpu_time: Duration) -> Duration {
-    (cpu_time * PAUSE_FACTOR).min(PAUSE_MAX)
+fn pause_after(cpu_time: Duration, longest: Duration) -> Duration {
+    (cpu_time * PAUSE_FACTOR).min(longest)
 }
 
 #[cfg(test)]
@@ -36,7 +36,10 @@ mod tests {
     #[test]
     fn a_pause_has_19_times_the_work_and_2_s_at_most() {
         for (work_ms, pause_ms) in [(0, 0), (10, 190), (105, 1995), (106, 2000), (98_000, 2000)] {
-            assert_eq!(pause_after(Duration::from_millis(work_ms)).as_millis(), pause_ms);
+            assert_eq!(
+                pause_after(Duration::from_millis(work_ms), PAUSE_MAX).as_millis(),
+                pause_ms
+            );
         }
     }
 }

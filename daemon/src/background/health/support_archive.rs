@@ -5,8 +5,9 @@
 //! secrets. Keys, the replicated state and the command journal are not included. Each peer sends
 //! its files over the peer channel.
 
+use crate::background::cluster_yaml_text::ClusterYaml;
+use crate::background::health;
 use crate::background::health::prometheus_metrics;
-use crate::background::{cluster_yaml, health};
 use crate::engine::Engine;
 use crate::engine::peer_request::{PeerRequest, Refusal, Route};
 use crate::local::{logging, settings};
@@ -18,9 +19,12 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use tiebeam_core::State;
 use tiebeam_history::timeline::Problem;
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::framework::environment::{SupportArchiveRequest, WrittenSupportArchive};
+use tiebeam_proto::canonical::hex;
+use tiebeam_proto::limits::VALUES_BYTES_MAX;
 use tiebeam_proto::time::Time;
 use tiebeamd_store::durable_file::{self, DurableFileWriteError};
 use tiebeamd_store::history::{History, HistoryRecordIndexFields};
@@ -41,6 +45,19 @@ const ZSTD_LEVEL: i32 = 6;
 
 /// The contents of a node's files, by file name.
 pub type NodeDebugFilesByName = BTreeMap<String, String>;
+
+fn is_large(state: &State) -> bool {
+    state.config.size_bytes() > VALUES_BYTES_MAX
+}
+
+/// The archive has a large configuration only once. The hashes tell whether the nodes agree.
+fn cluster_yaml(state: &State) -> String {
+    if !is_large(state) {
+        return ClusterYaml::of(state).pieces().collect();
+    }
+    let (revision, root) = (state.revision, hex(&state.config.hash()));
+    format!("# See ../cluster.yaml.\n# revision: {revision}\n# root: sha256:{root}\n")
+}
 
 /// Collects this node's files for the support archive.
 pub fn collect_local_files(engine: &Engine, from: Time, to: Time) -> NodeDebugFilesByName {
@@ -77,7 +94,7 @@ pub fn collect_local_files(engine: &Engine, from: Time, to: Time) -> NodeDebugFi
         ("live.json", pretty(live)),
         ("metrics.txt", prometheus_metrics::render_metrics(engine)),
         ("tiebeamd.yaml", std::fs::read_to_string(file).unwrap_or_else(|why| why.to_string())),
-        ("cluster.yaml", cluster_yaml::render_cluster_yaml(&state)),
+        ("cluster.yaml", cluster_yaml(&state)),
         ("log.txt", logging::recent_lines(from, to)),
     ];
     files.into_iter().map(|(name, text)| (name.to_owned(), text)).collect()
@@ -144,7 +161,9 @@ pub async fn create_support_archive(
     let created_at = engine.proposer.wall_now();
     let written = tokio::task::spawn_blocking(move || {
         let records = job_records_in_period(&shared.history, from, to);
-        write_archive(&at, &bundles, &records, created_at)
+        let state = shared.applied.state();
+        let config = is_large(&state).then(|| ClusterYaml::of(&state));
+        write_archive(&at, &bundles, (&records, config.as_ref()), created_at)
     });
     let bytes = match written.await {
         Ok(Ok(bytes)) => bytes,
@@ -168,16 +187,17 @@ enum SupportArchiveError {
 fn write_archive(
     path: &Path,
     bundles: &[(u32, NodeDebugFilesByName)],
-    records: &str,
+    (records, config): (&str, Option<&ClusterYaml>),
     created_at: Time,
 ) -> Result<u64, SupportArchiveError> {
     let folder = path.parent().unwrap_or(Path::new("."));
     durable_file::ensure_dir(folder, 0o700).map_err(SupportArchiveError::Folder)?;
     let temporary = path.with_extension("new");
-    let written = write_tar_zst(&temporary, bundles, records, created_at).and_then(|bytes| {
-        std::fs::rename(&temporary, path)?;
-        Ok(bytes)
-    });
+    let written =
+        write_tar_zst(&temporary, bundles, (records, config), created_at).and_then(|bytes| {
+            std::fs::rename(&temporary, path)?;
+            Ok(bytes)
+        });
     if written.is_err() {
         // Delete the partial archive, because the disk may be full.
         let _ = std::fs::remove_file(&temporary);
@@ -189,25 +209,28 @@ fn write_archive(
 fn write_tar_zst(
     path: &Path,
     bundles: &[(u32, NodeDebugFilesByName)],
-    records: &str,
+    (records, config): (&str, Option<&ClusterYaml>),
     created_at: Time,
 ) -> std::io::Result<u64> {
     let packed = zstd::Encoder::new(File::create(path)?, ZSTD_LEVEL)?;
     let mut archive = tar::Builder::new(packed);
     let seconds = u64::try_from(created_at.0 / 1_000_000).unwrap_or(0);
-    let mut add = |name: String, text: &str| {
+    let mut add = |name: String, bytes: usize, text: &mut dyn std::io::Read| {
         let mut header = tar::Header::new_gnu();
-        header.set_size(text.len() as u64);
+        header.set_size(bytes as u64);
         header.set_mode(0o600);
         header.set_mtime(seconds);
-        archive.append_data(&mut header, name, text.as_bytes())
+        archive.append_data(&mut header, name, text)
     };
     for (node, bundle) in bundles {
         for (name, text) in bundle {
-            add(format!("n{node}/{name}"), text)?;
+            add(format!("n{node}/{name}"), text.len(), &mut text.as_bytes())?;
         }
     }
-    add("records.jsonl".to_owned(), records)?;
+    add("records.jsonl".to_owned(), records.len(), &mut records.as_bytes())?;
+    if let Some(config) = config {
+        add("cluster.yaml".to_owned(), config.bytes(), &mut config.reader())?;
+    }
     let file = archive.into_inner().and_then(zstd::Encoder::finish)?;
     file.sync_all()?;
     Ok(file.metadata()?.len())
@@ -285,7 +308,8 @@ mod tests {
         for job in 1..=7 {
             let path = data.path().join(FOLDER).join(format!("debug-11.{job}.tar.zst"));
             let bundles = [(11, bundle("eleven")), (12, bundle("twelve"))];
-            let bytes = write_archive(&path, &bundles, "{}\n", Time(5_000_000)).expect("written");
+            let bytes =
+                write_archive(&path, &bundles, ("{}\n", None), Time(5_000_000)).expect("written");
             assert_eq!(std::fs::metadata(&path).expect("there").len(), bytes);
         }
         let archives = std::fs::read_dir(data.path().join(FOLDER)).expect("the folder").count();
@@ -311,11 +335,12 @@ mod tests {
         let path = |job: usize| data.path().join(FOLDER).join(format!("debug-11.{job}.tar.zst"));
         let ahead = std::time::SystemTime::now() + Duration::from_secs(365 * 86_400);
         for job in 1..=ARCHIVES_MAX {
-            write_archive(&path(job), &[], "{}\n", Time(5_000_000)).expect("written");
+            write_archive(&path(job), &[], ("{}\n", None), Time(5_000_000)).expect("written");
             let file = File::options().write(true).open(path(job)).expect("open");
             file.set_modified(ahead).expect("a date");
         }
-        write_archive(&path(ARCHIVES_MAX + 1), &[], "{}\n", Time(5_000_000)).expect("written");
+        write_archive(&path(ARCHIVES_MAX + 1), &[], ("{}\n", None), Time(5_000_000))
+            .expect("written");
         assert!(path(ARCHIVES_MAX + 1).exists());
         assert_eq!(
             std::fs::read_dir(data.path().join(FOLDER)).expect("the folder").count(),
@@ -329,7 +354,7 @@ mod tests {
         let path = data.path().join(FOLDER).join("debug-11.1.tar.zst");
         // A directory at the archive's path makes the rename fail.
         std::fs::create_dir_all(path.join("full")).expect("a folder");
-        assert!(write_archive(&path, &[], "{}\n", Time(5_000_000)).is_err());
+        assert!(write_archive(&path, &[], ("{}\n", None), Time(5_000_000)).is_err());
         let left = std::fs::read_dir(data.path().join(FOLDER)).expect("the folder").count();
         assert_eq!(left, 1, "only what was there");
     }

@@ -262,7 +262,7 @@ impl<'a> JobYamlWriterWorker<'a> {
         match (idle, self.options.jobs_waiting.load(Relaxed)) {
             (true, _) => POLL_INTERVAL,
             (false, 0) => Duration::ZERO,
-            (false, _) => work.pause(),
+            (false, _) => work.pause(crate::pacing::PAUSE_MAX),
         }
     }
 
