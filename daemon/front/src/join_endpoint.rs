@@ -48,6 +48,8 @@ pub async fn handle_join(
         source: peer.login_throttling_source(),
         stop: shared.drain.stop_token().clone(),
     };
-    let (status, value) = shared.service.handle_join_request(call).await;
-    http_response::json(status, &value)
+    match shared.service.handle_join_request(call).await {
+        Ok(answer) => http_response::with_stream(http_response::JSON, answer),
+        Err((status, value)) => http_response::json(status, &value),
+    }
 }

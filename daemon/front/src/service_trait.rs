@@ -439,9 +439,9 @@ pub trait DaemonApiService:
     fn handle_join_request(
         &self,
         call: NodeJoinHttpRequest,
-    ) -> BoxFuture<'static, (StatusCode, Value)> {
+    ) -> BoxFuture<'static, Result<crate::http_response::ByteStream, (StatusCode, Value)>> {
         drop(call);
-        Box::pin(async { (StatusCode::NOT_FOUND, Value::Null) })
+        Box::pin(async { Err((StatusCode::NOT_FOUND, Value::Null)) })
     }
 
     /// Serves an HTTP request to the file buckets. Only an upload reads `body`.

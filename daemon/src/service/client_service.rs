@@ -214,7 +214,8 @@ impl DaemonApiService for ClientRpcService {
     fn handle_join_request(
         &self,
         call: NodeJoinHttpRequest,
-    ) -> BoxFuture<'static, (StatusCode, Value)> {
+    ) -> BoxFuture<'static, Result<tiebeamd_front::http_response::ByteStream, (StatusCode, Value)>>
+    {
         Box::pin(handler::handle_join(self.0.clone(), call))
     }
 

@@ -142,16 +142,16 @@ const COMPRESSED: [(&[u8], &str); 5] = [
     (b"PK\x03\x04", "unzip"),
 ];
 
-/// A reader that counts and hashes the bytes that it reads.
-struct HashingReader<R> {
+/// A reader or writer that counts and hashes its bytes.
+struct Hashing<R> {
     inner: R,
     bytes: u64,
     digest: digest::Context,
 }
 
-impl<R: Read> HashingReader<R> {
-    fn new(inner: R) -> HashingReader<R> {
-        HashingReader { inner, bytes: 0, digest: digest::Context::new(&digest::SHA256) }
+impl<R> Hashing<R> {
+    fn new(inner: R) -> Hashing<R> {
+        Hashing { inner, bytes: 0, digest: digest::Context::new(&digest::SHA256) }
     }
 
     fn into_manifest_entry(self, name: &str) -> BackupManifestEntry {
@@ -160,12 +160,25 @@ impl<R: Read> HashingReader<R> {
     }
 }
 
-impl<R: Read> Read for HashingReader<R> {
+impl<R: Read> Read for Hashing<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.inner.read(buffer)?;
         self.digest.update(buffer.get(..read).unwrap_or_default());
         self.bytes += read as u64;
         Ok(read)
+    }
+}
+
+impl<W: Write> Write for Hashing<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.inner.write_all(bytes)?;
+        self.digest.update(bytes);
+        self.bytes += bytes.len() as u64;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.inner.flush()
     }
 }
 
@@ -220,6 +233,26 @@ impl ClusterBackupArchiveWriter {
         self.add_reader(name, bytes, bytes.len() as u64)
     }
 
+    /// Adds an entry whose size is not known before `write` has ended.
+    ///
+    /// # Errors
+    /// An I/O error.
+    pub fn add_written(
+        &mut self,
+        name: &str,
+        write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> Result<(), BackupFileError> {
+        let mut header = self.header(0);
+        let part = self.archive.append_writer(&mut header, name).and_then(|mut entry| {
+            let mut digesting = Hashing::new(&mut entry);
+            write(&mut digesting)?;
+            let part = digesting.into_manifest_entry(name);
+            entry.finish().map(|()| part)
+        });
+        self.parts.push(part.map_err(|source| self.write_error(source))?);
+        Ok(())
+    }
+
     /// Adds an entry with the first `bytes` bytes of a reader.
     ///
     /// # Errors
@@ -230,7 +263,7 @@ impl ClusterBackupArchiveWriter {
         from: impl Read,
         bytes: u64,
     ) -> Result<(), BackupFileError> {
-        let mut digesting = HashingReader::new(from.take(bytes));
+        let mut digesting = Hashing::new(from.take(bytes));
         self.append_tar_entry(name, &mut digesting, bytes)?;
         if digesting.bytes != bytes {
             return Err(BackupFileError::Shrunk(name.to_owned()));
@@ -239,16 +272,21 @@ impl ClusterBackupArchiveWriter {
         Ok(())
     }
 
+    fn header(&self, bytes: u64) -> tar::Header {
+        let mut header = tar::Header::new_ustar();
+        header.set_size(bytes);
+        header.set_mode(0o600);
+        header.set_mtime(u64::try_from(self.made.0 / 1_000_000).unwrap_or(0));
+        header
+    }
+
     fn append_tar_entry(
         &mut self,
         name: &str,
         from: impl Read,
         bytes: u64,
     ) -> Result<(), BackupFileError> {
-        let mut header = tar::Header::new_ustar();
-        header.set_size(bytes);
-        header.set_mode(0o600);
-        header.set_mtime(u64::try_from(self.made.0 / 1_000_000).unwrap_or(0));
+        let mut header = self.header(bytes);
         let appended = self.archive.append_data(&mut header, name, from);
         appended.map_err(|source| self.write_error(source))
     }
@@ -341,7 +379,7 @@ impl VerifiedBackup {
             if !is_valid_entry_name(name) {
                 return Err(damaged("there is something in it that no backup has"));
             }
-            let mut digesting = HashingReader::new(reader);
+            let mut digesting = Hashing::new(reader);
             io::copy(&mut digesting, &mut io::sink())
                 .map_err(|source| BackupFileError::Read { path: path.to_owned(), source })?;
             entries.push(digesting.into_manifest_entry(name));

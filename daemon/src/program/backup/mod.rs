@@ -139,7 +139,9 @@ pub fn create_backup(options: &ClusterBackupOptions) -> Result<BackupReport, Nod
         read_backup_content_with_retries(data, identity.raft_id())?;
     let state = &replayed.state;
     let add = |result: Result<(), BackupFileError>| result.map_err(NodeBackupError::File);
-    add(writer.add_bytes(archive_format::STATE, &tiebeam_core::state_snapshot::encode(state)))?;
+    add(writer.add_written(archive_format::STATE, |out| {
+        tiebeam_core::state_snapshot::write(state, out)
+    }))?;
     for piece in pieces {
         add(writer.add_reader(
             &format!("{}{}", archive_format::HISTORY, piece.name),

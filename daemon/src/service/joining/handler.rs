@@ -16,7 +16,6 @@ use crate::local::node_identity::{self, NodeIdentity};
 use crate::local::secret_wrapper::Secret;
 use crate::pipeline::admission::Origin;
 use crate::pipeline::submit;
-use base64::{Engine as _, engine::general_purpose::STANDARD};
 use http::StatusCode;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -27,6 +26,7 @@ use tiebeam_core::membership::{JoinToken, RaftId};
 use tiebeam_core::replicated_state::Member;
 use tiebeam_jobs::NODE_JOIN;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError};
+use tiebeamd_front::http_response::ByteStream;
 use tiebeamd_front::service_trait::{CallPolicy, NodeJoinHttpRequest, RpcCallContext};
 
 /// Longest wait for the end of `node_add`, which has a deadline of its own.
@@ -79,11 +79,12 @@ impl JoinRefusal {
 }
 
 /// Handles one join request.
-pub async fn handle_join(engine: Arc<Engine>, call: NodeJoinHttpRequest) -> (StatusCode, Value) {
-    match admit_joining_node(&engine, call).await {
-        Ok(answer) => (StatusCode::OK, json!(answer)),
-        Err(refusal) => (refusal.status(), json!({"error": refusal.to_string()})),
-    }
+pub async fn handle_join(
+    engine: Arc<Engine>,
+    call: NodeJoinHttpRequest,
+) -> Result<ByteStream, (StatusCode, Value)> {
+    let admitted = admit_joining_node(&engine, call).await;
+    admitted.map_err(|refusal| (refusal.status(), json!({"error": refusal.to_string()})))
 }
 
 /// A join request with a valid token, and the public key for which the joining node proved that it
@@ -99,7 +100,7 @@ struct VerifiedJoinRequest {
 async fn admit_joining_node(
     engine: &Arc<Engine>,
     call: NodeJoinHttpRequest,
-) -> Result<JoinResponse, JoinRefusal> {
+) -> Result<ByteStream, JoinRefusal> {
     let verified = match verify_join_request(engine, &call) {
         Err(JoinRefusal::Token) => {
             engine
@@ -139,7 +140,8 @@ async fn admit_joining_node(
     let certificate = authority
         .issue_node_certificate(&verified.public_key, &identity, &hosts, now)
         .map_err(|error| JoinRefusal::Malformed(error.to_string()))?;
-    build_join_response(engine, &state, identity, certificate, ca.pem).await
+    let response = build_join_response(engine, &state, identity, certificate, ca.pem);
+    Ok(super::response_stream::with_snapshot(response, state))
 }
 
 /// Reads the request and checks its token.
@@ -241,23 +243,20 @@ async fn run_node_add(
 /// Builds the response for the new node. The response includes a snapshot, which gives the node its
 /// initial membership. Raft would panic if the node started with no members and replayed the
 /// membership changes from the log.
-async fn build_join_response(
+fn build_join_response(
     engine: &Engine,
-    state: &Arc<State>,
+    state: &State,
     identity: NodeIdentity,
     certificate: String,
     ca: String,
-) -> Result<JoinResponse, JoinRefusal> {
+) -> JoinResponse {
     let members = state.members.values().map(|member| MemberContactInfo {
         raft_id: member.raft_id,
         address: member_address(state, member.raft_id).unwrap_or_default(),
         key_hash: member.key_hash.clone(),
     });
     let members = members.collect();
-    let shared_state = state.clone();
-    let encode = move || STANDARD.encode(tiebeam_core::state_snapshot::encode(&shared_state));
-    let snapshot = tokio::task::spawn_blocking(encode).await;
-    Ok(JoinResponse {
+    JoinResponse {
         cluster_id: identity.cluster_id,
         cluster_name: state.cluster.name.clone(),
         node_id: identity.node_id,
@@ -266,9 +265,8 @@ async fn build_join_response(
         ca,
         cluster_key: engine.keys.cluster.to_text().expose().clone(),
         members,
-        snapshot: snapshot
-            .map_err(|_| JoinRefusal::Unavailable("the snapshot cannot be written"))?,
+        snapshot: String::new(),
         index: state.applied,
         term: state.term,
-    })
+    }
 }

@@ -8,6 +8,7 @@
 //! gap.
 
 pub mod handler;
+mod response_stream;
 pub mod token;
 
 use serde::{Deserialize, Serialize};
@@ -63,7 +64,8 @@ pub struct JoinResponse {
     /// All members, including the new node.
     pub members: Vec<MemberContactInfo>,
     /// A base64-encoded snapshot of the replicated state, in which the new node is already a
-    /// member.
+    /// member. The master streams it.
+    #[serde(skip_serializing)]
     pub snapshot: String,
     /// Log index of the snapshot.
     pub index: u64,
