@@ -6,13 +6,14 @@ use serde_json::Value;
 use std::sync::Arc;
 use tiebeam_core::config::keys::{self, Subtree, index_of};
 use tiebeam_core::{ConfigPath, State};
-use tiebeam_proto::{RpcError, canonical};
-use tiebeamd_front::consul::{Key, Keys};
+use tiebeam_proto::limits::VALUES_BYTES_MAX;
+use tiebeam_proto::{ErrorCode, RpcError, canonical};
+use tiebeamd_front::consul::{Key, KeyQuery, Keys};
 
 /// About what a key takes in memory and in an answer, beside its name and text.
 const KEY_BYTES: usize = 200;
 
-/// All that a listing depends on, apart from the revision.
+/// All that a listing depends on, apart from the revisions of its paths and of the schemas.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub struct ListingId {
     paths: Vec<ConfigPath>,
@@ -30,16 +31,43 @@ pub struct Listing {
     pub(super) bytes: usize,
 }
 
+/// The keys at and below a node. Below a separator that follows the prefix, any one stands for all.
+fn collect_names((at, node): Subtree, (prefix, separator): (&str, &str), found: &mut Vec<Subtree>) {
+    let name = name_of(&at) + "/";
+    let is_cut =
+        at.depth() > 1 && name.strip_prefix(prefix).is_some_and(|it| it.contains(separator));
+    if is_cut || node.as_map().is_none() {
+        return found.extend(keys::any_leaf((at, node)));
+    }
+    for (key, child) in node.children() {
+        collect_names((at.child(key), child.clone()), (prefix, separator), found);
+    }
+}
+
+fn name_of(at: &ConfigPath) -> String {
+    Vec::from_iter(at.segments().skip(1)).join("/")
+}
+
 /// The caller must have the right to read all these subtrees.
 pub fn list(
     engine: &Engine,
     state: &State,
-    subtrees: Vec<Subtree>,
-    has_values: bool,
+    mut subtrees: Vec<Subtree>,
+    query: &KeyQuery,
 ) -> Result<Arc<Listing>, RpcError> {
-    let paths = Vec::from_iter(subtrees.iter().map(|(path, _)| path.clone()));
+    if let Some(separator) = query.separator.as_deref().filter(|it| !it.is_empty()) {
+        for subtree in std::mem::take(&mut subtrees) {
+            collect_names(subtree, (&query.key, separator), &mut subtrees);
+        }
+    }
+    let (paths, revisions): (Vec<_>, Vec<_>) =
+        subtrees.iter().map(|(path, node)| (path.clone(), node.revision())).unzip();
+    let has_values = query.needs_values;
     let id = ListingId { paths, has_values, first_index: index_of(state, 0) };
-    engine.value_digests.listing(state, id, || build(engine, state, subtrees, has_values))
+    let revision = revisions.into_iter().max().unwrap_or(0);
+    engine
+        .value_digests
+        .listing(state, (id, revision), || build(engine, state, subtrees, has_values))
 }
 
 /// As [`list`], for a State that no other call has.
@@ -49,11 +77,16 @@ pub fn build(
     subtrees: Vec<Subtree>,
     has_values: bool,
 ) -> Result<Listing, RpcError> {
+    if has_values && subtrees.iter().map(|it| it.1.size_bytes()).sum::<usize>() > VALUES_BYTES_MAX {
+        let text = format!("these keys have more than {} MiB", VALUES_BYTES_MAX >> 20);
+        return Err(RpcError::new(ErrorCode::TooLarge, text)
+            .hint("read longer prefixes in turn; `?keys&separator=/` lists them"));
+    }
     let (mut leaves, mut listed, mut bytes) = (Vec::new(), Vec::new(), 0);
     let (mut secrets, mut hashes) = (Vec::new(), Vec::new());
     subtrees.into_iter().for_each(|it| keys::collect_leaves(it, &mut leaves));
     for (at, node) in leaves {
-        let name = Vec::from_iter(at.segments().skip(1)).join("/");
+        let name = name_of(&at);
         let mut value = if has_values { node.to_redacted_value() } else { Value::Null };
         if has_values
             && (node.is_sealed() || tiebeam_jobs::has_withheld_part(&state.config, &at, &value))

@@ -70,7 +70,7 @@ impl Encoded {
         *self.has_secret.get_or_init(|| !secrets_at(state, path).is_empty())
     }
 
-    /// All watchers of a path share one decryption, for as long as its revision is the newest.
+    /// All watchers of a path share one decryption, until the path changes.
     pub fn revealed(
         &self,
         engine: &Engine,

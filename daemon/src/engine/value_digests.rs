@@ -1,5 +1,5 @@
-//! The digests and the JSON of watched values at one revision, so that many watchers of a path hash
-//! and encode it once.
+//! The digests and the JSON of watched values, so that all watchers of a path hash and encode it
+//! once for each change.
 
 use super::key_listings::{Listing, ListingId};
 use super::secret_reads::Revealed;
@@ -17,24 +17,50 @@ const JSON_BYTES_MAX: usize = 32 << 20;
 #[derive(Default)]
 pub struct ValueDigests(Mutex<Cache>);
 
-#[derive(Default)]
-struct Cache {
-    revision: u64,
-    by_form: [BTreeMap<ConfigPath, Option<Arc<Encoded>>>; 2],
-    listings: BTreeMap<ListingId, Arc<Listing>>,
-    json_bytes: usize,
+/// The revisions of the values and of the schemas, which decide what is withheld. An entry holds
+/// for every State that has the same ones.
+type Stamp = (u64, Option<u64>);
+
+fn stamp(state: &State, revision: u64) -> Stamp {
+    (revision, state.config.get_by_segments(&["schemas"]).map(|it| it.revision()))
 }
 
-impl Cache {
-    fn make_room(&mut self, revision: u64) {
-        let counts = self.by_form.iter().map(BTreeMap::len).chain([self.listings.len()]);
-        if self.revision != revision
-            || counts.max() >= Some(WATCHERS_MAX)
-            || self.json_bytes > JSON_BYTES_MAX
-        {
-            *self = Cache { revision, ..Cache::default() };
-        }
+struct Entry<T> {
+    stamp: Stamp,
+    bytes: usize,
+    value: T,
+}
+
+struct Table<K, T> {
+    entries: BTreeMap<K, Entry<T>>,
+    bytes: usize,
+}
+
+impl<K, T> Default for Table<K, T> {
+    fn default() -> Self {
+        Table { entries: BTreeMap::new(), bytes: 0 }
     }
+}
+
+impl<K: Ord, T: Clone> Table<K, T> {
+    fn get(&self, key: &K, stamp: Stamp) -> Option<T> {
+        self.entries.get(key).filter(|it| it.stamp == stamp).map(|it| it.value.clone())
+    }
+
+    fn insert(&mut self, key: K, entry: Entry<T>) {
+        self.bytes -= self.entries.remove(&key).map_or(0, |old| old.bytes);
+        if self.entries.len() >= WATCHERS_MAX || self.bytes > JSON_BYTES_MAX {
+            *self = Table::default();
+        }
+        self.bytes += entry.bytes;
+        self.entries.insert(key, entry);
+    }
+}
+
+#[derive(Default)]
+struct Cache {
+    by_form: [Table<ConfigPath, Option<Arc<Encoded>>>; 2],
+    listings: Table<ListingId, Arc<Listing>>,
 }
 
 pub struct Encoded {
@@ -70,39 +96,35 @@ impl ValueDigests {
     /// Returns `None` if there is no value at `path`, or if callers may see different values
     /// there.
     pub fn shared(&self, state: &State, path: &ConfigPath, form: Form) -> Option<Arc<Encoded>> {
-        if let Cache { revision, by_form, .. } = &*self.0.lock()
-            && *revision == state.revision
-            && let Some(found) = by_form[form as usize].get(path)
-        {
-            return found.clone();
+        let node = state.config.get(path)?;
+        let stamp = stamp(state, node.revision());
+        if let Some(found) = self.0.lock().by_form[form as usize].get(path, stamp) {
+            return found;
         }
-        let value = state.config.redacted_value(path)?;
+        let value = node.to_redacted_value();
         let is_public = !tiebeam_jobs::has_withheld_part(&state.config, path, &value);
         let found = is_public.then(|| Arc::new(form.encode(Some(&value))));
-        let cache = &mut *self.0.lock();
-        cache.make_room(state.revision);
-        cache.json_bytes +=
-            found.iter().flat_map(|it| &it.json).map(|it| it.get().len()).sum::<usize>();
-        cache.by_form[form as usize].insert(path.clone(), found.clone());
+        let entry = Entry { stamp, bytes: node.size_bytes(), value: found.clone() };
+        self.0.lock().by_form[form as usize].insert(path.clone(), entry);
         found
     }
 
+    /// `revision` is that of the last change at the listing's paths.
     pub(super) fn listing<E>(
         &self,
         state: &State,
-        id: ListingId,
+        (id, revision): (ListingId, u64),
         build: impl FnOnce() -> Result<Listing, E>,
     ) -> Result<Arc<Listing>, E> {
-        if let Cache { revision, listings, .. } = &*self.0.lock()
-            && *revision == state.revision
-            && let Some(found) = listings.get(&id)
-        {
-            return Ok(found.clone());
+        let stamp = stamp(state, revision);
+        if let Some(found) = self.0.lock().listings.get(&id, stamp) {
+            return Ok(found);
         }
         let built = Arc::new(build()?);
-        let cache = &mut *self.0.lock();
-        cache.make_room(state.revision);
-        cache.json_bytes += built.bytes;
-        Ok(cache.listings.entry(id).or_insert(built).clone())
+        self.0
+            .lock()
+            .listings
+            .insert(id, Entry { stamp, bytes: built.bytes, value: built.clone() });
+        Ok(built)
     }
 }

@@ -23,6 +23,8 @@ pub struct KeyQuery {
     pub rule: KeyMatch,
     /// Without values, no secret is opened.
     pub needs_values: bool,
+    /// Of the keys that are equal up to their first separator after `key`, one is enough.
+    pub separator: Option<String>,
     /// The index of the caller's last answer. The call waits while that answer holds.
     pub index: Option<u64>,
     pub wait: Duration,
@@ -111,7 +113,10 @@ impl Call<'_> {
         }
         let is_lock_key = backend.is_lock_key(&key.0);
         let is_folder_key = is_one && key.is_folder() && !is_lock_key;
+        // Consul still takes this old spelling.
+        let separator = query.text("separator").or(query.text("seperator")).filter(|_| has_names);
         let asked = KeyQuery {
+            separator: separator.map(str::to_owned),
             key: key.0.clone(),
             is_lock_key,
             rule: if is_one { KeyMatch::Key } else { rule_of_prefix(&key.0) },
@@ -122,8 +127,6 @@ impl Call<'_> {
         };
         context.check_user_limit()?;
         let read = backend.read_keys(context.call_context(), asked).await??;
-        // Consul still takes this old spelling.
-        let separator = query.text("separator").or(query.text("seperator"));
         let mut answer = match read.keys.sorted.first().filter(|_| !is_folder_key) {
             None if !(has_names && key.0.is_empty()) => {
                 http_response::text_without_newline(StatusCode::NOT_FOUND, "")

@@ -183,7 +183,7 @@ pub async fn read_keys(
     let (scope, reading) = check_ending(&asked, ending.and_then(|it| it.map(scoped).transpose()))?;
     let state = &*reading.state;
     check_store(state, &query)?;
-    let listing = key_listings::list(&engine, state, scope.matches(state), query.needs_values)?;
+    let listing = key_listings::list(&engine, state, scope.matches(state), &query)?;
     read.reveal(state, reading.is_stale, &listing).await?;
     Ok(KeyListing {
         index: scope.index(state),
