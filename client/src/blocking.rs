@@ -163,6 +163,11 @@ impl Client {
         self.block_on(self.inner.config_reveal(path))
     }
 
+    #[cfg(feature = "cli")]
+    pub(crate) fn read_config(&self, params: Value) -> Result<Value, Error> {
+        self.block_on(self.inner.read_config(params))
+    }
+
     /// See [`crate::Client::wait_for_rollouts`].
     pub fn wait_for_rollouts(&self, job_id: &str) -> Result<ResultObject, Error> {
         self.block_on(self.inner.wait_for_rollouts(job_id))

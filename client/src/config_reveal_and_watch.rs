@@ -15,7 +15,11 @@ impl Client {
     /// # Errors
     /// The errors of [`Client::run`].
     pub async fn config_reveal(&self, path: &str) -> Result<Value, Error> {
-        let params = json!({"path": path, "reveal": true});
+        self.read_config(json!({"path": path, "reveal": true})).await
+    }
+
+    /// The output of `config_get` with these parameters.
+    pub(crate) async fn read_config(&self, params: Value) -> Result<Value, Error> {
         let options = StartOptions::default();
         loop {
             // The plaintext secrets appear only in the direct response to `job_exec`, not in the

@@ -145,7 +145,8 @@ fn names_in(value: Value) -> Vec<String> {
 
 fn paths(session: &mut CliSession, typed: &str) -> Vec<String> {
     let folder = &typed[..typed.rfind('/').map_or(0, |at| at + 1)];
-    let value = read(session, "config_get", json!({"path": folder.trim_end_matches('/')}));
+    let value =
+        read(session, "config_get", json!({"path": folder.trim_end_matches('/'), "depth": 1}));
     let children = value.as_object().into_iter().flatten().filter(|(name, _)| !name.contains('/'));
     children
         .map(|(name, child)| format!("{folder}{name}{}", if child.is_object() { "/" } else { "" }))

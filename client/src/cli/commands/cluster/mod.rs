@@ -104,7 +104,7 @@ impl Call {
                     "the definition has {bytes} bytes, and a call may have {} MiB",
                     CALL_BYTES_MAX >> 20
                 ),
-                "put the fields that devices share into a profile, or apply it in parts",
+                "a definition is one revision, so split it into several, each with a `name`",
             ));
         }
         Ok(Call { definition, params })

@@ -24,6 +24,9 @@ pub struct ConfigDiffCommand {
     /// The newer revision (default: the current one), or the other path
     #[arg(value_name = "TO", value_parser = Side::parse)]
     to: Option<Side>,
+    /// With revisions: compare only this path
+    #[arg(long, value_name = "PATH", conflicts_with = "reveal")]
+    path: Option<String>,
     /// With paths: also compare the secrets, and print those that differ in clear
     #[arg(long)]
     reveal: bool,
@@ -81,7 +84,7 @@ fn compare_paths(
 impl ConfigDiffCommand {
     pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let (from, to) = match (self.from, self.to) {
-            (Some(Side::Path(from)), Some(Side::Path(to))) => {
+            (Some(Side::Path(from)), Some(Side::Path(to))) if self.path.is_none() => {
                 return compare_paths(session, [from, to], self.reveal).map(|()| CliExitStatus::Ok);
             }
             (Some(Side::Path(path)), _) | (_, Some(Side::Path(path))) => {
@@ -101,7 +104,8 @@ impl ConfigDiffCommand {
             None => previous_revision(session)?,
         };
         let to = to.map(|to| to.resolve(session, None)).transpose()?;
-        let params = params_without_nulls([("from", from), ("to", json!(to))]);
+        let params =
+            params_without_nulls([("from", from), ("to", json!(to)), ("path", json!(self.path))]);
         let result = run_job(session, "config_diff", params, &StartOptions::default())?;
         session.print(&set::render_change_diff(&result, &session.screen))?;
         Ok(CliExitStatus::Ok)

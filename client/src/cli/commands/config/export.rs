@@ -1,7 +1,7 @@
 //! `tiebeam config export`: prints a map in a form that `config import` reads.
 
-use super::{layers, run_job};
-use crate::StartOptions;
+use super::layers;
+use crate::Error;
 use crate::cli::import::export::{self, ExportFormat};
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
@@ -10,6 +10,9 @@ use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use tiebeam_proto::path::escape;
 use tiebeam_proto::record::is_hidden_secret;
+use tiebeam_proto::{FailureCause, pieces};
+
+const NAMED_SECRETS_MAX: usize = 100;
 
 /// Print a map as a file that `config import --path PATH` reads
 ///
@@ -53,15 +56,39 @@ impl Command {
         self.paths.last().map_or("", String::as_str)
     }
 
+    /// A map that is too large for one answer comes in pieces, which all have one revision.
+    fn read_one_path(&self, session: &mut CliSession) -> Result<Value, CliError> {
+        let client = session.client()?;
+        let mut params = json!({"path": self.path()});
+        if self.reveal {
+            params["reveal"] = true.into();
+        }
+        let refusal = match client.read_config(params.clone()) {
+            Err(Error::Job(result)) if result.result_cause == Some(FailureCause::TooLarge) => {
+                result
+            }
+            whole => return Ok(whole?),
+        };
+        params["revision"] = refusal.result_output.unwrap_or_default()["revision"].take();
+        let path = self.path().trim_matches('/');
+        let (mut whole, mut after) = (json!({}), path.to_owned());
+        loop {
+            params["after"] = json!(after);
+            let piece = client.read_config(params.clone())?;
+            let last = pieces::last_path(path, &piece);
+            if last == path || last == after {
+                return Ok(whole);
+            }
+            pieces::join(&mut whole, piece);
+            after = last;
+        }
+    }
+
     fn read(&self, session: &mut CliSession) -> Result<Map<String, Value>, CliError> {
         let value = if self.paths.len() > 1 {
             layers::merge(&layers::read(session, &self.paths, self.reveal)?, &self.paths)
-        } else if self.reveal {
-            session.client()?.config_reveal(self.path())?
         } else {
-            let params = json!({"path": self.path()});
-            let found = run_job(session, "config_get", params, &StartOptions::default())?;
-            found.result_output.unwrap_or_default()
+            self.read_one_path(session)?
         };
         let is_secret = is_hidden_secret(&value);
         match value {
@@ -75,7 +102,7 @@ impl Command {
 
     pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let mut values = self.read(session)?;
-        let secrets = remove_secrets(self.path(), &mut values);
+        let mut secrets = remove_secrets(self.path(), &mut values);
         let by_default = if session.screen.json { ExportFormat::Json } else { ExportFormat::Yaml };
         let text = export::write(self.format.unwrap_or(by_default), &values).map_err(|unfit| {
             let paths = Vec::from_iter(unfit.keys().map(|key| format!("{}/{key}", self.path())));
@@ -86,6 +113,10 @@ impl Command {
             }
         })?;
         if !secrets.is_empty() {
+            if secrets.len() > NAMED_SECRETS_MAX {
+                let more = secrets.split_off(NAMED_SECRETS_MAX).len();
+                secrets.push(format!("and {more} more"));
+            }
             session.print_warnings(vec![format!(
                 "these secrets are left out: {}",
                 secrets.join(", ")

@@ -1,6 +1,7 @@
 //! `tiebeam config import`: merges a file below `app`, after a preview.
 
 use super::import_file::{Content, Source};
+use super::large_import::{self, LargeImport};
 use super::params_without_nulls;
 use super::preview::diff_of;
 use super::preview_and_apply::{PreviewedConfigChange, may_run};
@@ -11,18 +12,19 @@ use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::session::CliSession;
 use serde_json::{Value, json};
-use tiebeam_proto::limits::CALL_BYTES_MAX;
+use tiebeam_proto::limits::CONFIG_LIMITS;
 use tiebeam_proto::path::escape;
 use tiebeam_proto::record::is_hidden_secret;
 
 /// An export is several times as large as its values.
-const FILE_BYTES_MAX: usize = 4 * CALL_BYTES_MAX;
+const FILE_BYTES_MAX: usize = 4 * CONFIG_LIMITS.1;
 
 /// Merge a file below `app`: show the diff, ask, then apply exactly that diff
 ///
 /// FILE is YAML, JSON, TOML, .env, .properties, or an export of Consul or etcd. Without --path,
 /// only its section `app` is imported. Keys that the file lacks stay, and a key without a value is
 /// null. If the configuration changes before you confirm, nothing is applied (`conflict`).
+/// A file that is too large for one call makes several revisions, and a repeat continues it.
 ///
 ///   tiebeam config import shop.env --path app/shop --secret
 ///   tiebeam config import export.json --format consul --path app
@@ -45,16 +47,16 @@ impl ConfigImportCommand {
         let name = self.source.file.to_string_lossy();
         let bytes = read_file_limited(&name, FILE_BYTES_MAX, "an import")?;
         let Content { path, value, notes, mut warnings, takes_in } = self.source.parse(&bytes)?;
-        if value.to_string().len() > CALL_BYTES_MAX {
-            let message =
-                format!("{name} is larger than a request may be ({CALL_BYTES_MAX} bytes)");
-            return Err(CliError::usage_with_hint(message, "import it in parts"));
-        }
+        drop(bytes);
         find_expressions(&path, &value, &mut warnings);
         session.print_warnings(warnings);
         notes.iter().for_each(|note| session.print_note_to_stderr(note));
         // Without `keep`, a null would delete its key.
         let nulls = if contains_null(&value) { json!("keep") } else { Value::Null };
+        if takes_in.is_empty() && !large_import::fits_one_call(&value) {
+            let Self { options, flags, yes, .. } = self;
+            return LargeImport { path: &path, nulls, options, flags, yes }.run(session, value);
+        }
         let change = PreviewedConfigChange {
             job: "config_merge",
             path: &path,

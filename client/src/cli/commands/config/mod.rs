@@ -11,6 +11,7 @@ pub mod get;
 pub mod import;
 mod import_file;
 pub mod keys;
+mod large_import;
 mod layers;
 pub mod log;
 mod move_path;

@@ -84,6 +84,15 @@ impl Answers {
 }
 
 impl SecretFlags {
+    /// The flags with only the paths that `is_kept` accepts.
+    pub fn only(&self, is_kept: impl Fn(&str) -> bool) -> SecretFlags {
+        let [secret, plain] = [&self.secret, &self.plain].map(|flag| {
+            let bare = is_bare(flag).then(|| BARE.to_owned());
+            paths(flag).into_iter().filter(|it| is_kept(it)).chain(bare).collect()
+        });
+        SecretFlags { secret, plain, ..*self }
+    }
+
     /// Runs `change`, and repeats it with the answers for the values that it is refused for.
     pub fn answer<T>(
         &self,
