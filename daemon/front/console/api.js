@@ -9,7 +9,7 @@ const ATTEMPTS_MAX = 8;
 
 /** The daemon rejected the call. An unreachable node causes a plain `Error` instead. */
 export class Refusal extends Error {
-  /** @param {string} message @param {{name?: string, field?: string, hint?: string, paths?: string[]}} [data] */
+  /** @param {string} message @param {{name?: string, field?: string, hint?: string, paths?: string[], cause?: string}} [data] */
   constructor(message, data = {}) {
     super(data.hint ? `${message} (${data.hint})` : message);
     this.data = data;
@@ -78,7 +78,8 @@ function hasValues(method, params, answer) {
  */
 export async function read(job, params = {}) {
   const result = await call("job_exec", [job, { params, volatile: true }]);
-  if (result.result_code !== 0) throw new Refusal(result.result_desc);
+  if (result.result_code !== 0)
+    throw new Refusal(result.result_desc, { cause: result.result_cause });
   return result.result_output;
 }
 

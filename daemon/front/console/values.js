@@ -1,7 +1,11 @@
 // Reads the configuration as far as the user may: all of it, or the paths of their permits.
 
 import { call, denialReason, ignoreFailure, read } from "./api.js";
+import { UNREAD, escapeKey, isMap } from "./view/json.js";
 import { unescapeKey } from "./view/words.js";
+
+/** A larger map is read level by level. */
+const WHOLE_BYTES_MAX = 512 * 1024;
 
 /** @param {string} outer @param {string} path */
 export const covers = (outer, path) => !outer || path === outer || path.startsWith(`${outer}/`);
@@ -32,13 +36,48 @@ export async function permittedPaths(path, jobs) {
 /** Returns `undefined` for a missing path. @param {string} path */
 export const readValue = (path) => read("config_get", { path }).catch(ignoreFailure);
 
+/** Returns `UNREAD` if the values are too large. @param {object} params */
+const readIfSmall = (params) =>
+  read("config_get", { bytes_max: WHOLE_BYTES_MAX, ...params }).catch((error) =>
+    error.data?.cause === "too_large" ? UNREAD : ignoreFailure(error),
+  );
+
+/**
+ * Reads a large map as far as it is open. The maps that are folded stay `UNREAD`.
+ * @param {string} path @param {(path: string) => boolean} isOpen
+ * @param {(path: string, isCut: boolean) => void} onLarge also learns whether keys are left out
+ * @returns {Promise<any>}
+ */
+export async function readOpen(path, isOpen, onLarge) {
+  const whole = await readIfSmall({ path });
+  if (whole !== UNREAD) return whole;
+  const level = await readIfSmall({ path, depth: 1 });
+  onLarge(path, level === UNREAD);
+  if (level === UNREAD) return read("config_get", { path, after: path }).catch(ignoreFailure);
+  const maps = Object.keys(level ?? {}).filter(
+    (name) => isMap(level[name]) && !Object.keys(level[name]).length,
+  );
+  /** @param {string} name */
+  const fill = async (name) => {
+    const below = path ? `${path}/${escapeKey(name)}` : escapeKey(name);
+    level[name] = isOpen(below) ? await readOpen(below, isOpen, onLarge) : UNREAD;
+  };
+  await Promise.all(maps.map(fill));
+  return level;
+}
+
+/** The first keys whose name or value has this text. @param {string} find */
+export const matching = (find) => (/** @type {string} */ path) =>
+  read("config_get", { path, find }).catch(ignoreFailure);
+
 /**
  * The value at `path`, with only the given parts.
  * @param {string} path @param {string[]} parts from `permittedPaths`
+ * @param {(path: string) => Promise<any>} readPart
  */
-export async function readParts(path, parts) {
-  if (parts[0] === path) return readValue(path);
-  const values = await Promise.all(parts.map(readValue));
+export async function readParts(path, parts, readPart = readValue) {
+  if (parts[0] === path) return readPart(path);
+  const values = await Promise.all(parts.map((part) => readPart(part)));
   const whole = Object.create(null);
   parts.forEach((part, at) => {
     const names = part

@@ -4,7 +4,7 @@
 import { pageUrl } from "../address.js";
 import { Refusal, denialReason, ignoreFailure, read } from "../api.js";
 import { html } from "../lib/lit-html.js";
-import { covers, permittedPaths, readParts } from "../values.js";
+import { covers, matching, permittedPaths, readOpen, readParts } from "../values.js";
 import { isMap, escapeInvisible } from "../view/json.js";
 import { time, withZone } from "../view/time.js";
 import { Tree, isBranch, root } from "../view/tree.js";
@@ -88,9 +88,8 @@ function changeCard(path, log, { mayCompare, mayRollBack }, query = {}) {
 /** @param {string} path @param {Record<string, string>} query */
 async function comparison(path, { from, to }) {
   /** @type {any[]} */
-  const all = await read("config_diff", { from, to });
-  const relevant = all.filter((change) => covers(path, change.path) || covers(change.path, path));
-  return card(`From revision ${from} to ${to ?? "now"}`, diff(relevant));
+  const changes = await read("config_diff", { from, to, path: path || undefined });
+  return card(`From revision ${from} to ${to ?? "now"}`, diff(changes));
 }
 
 /**
@@ -127,7 +126,30 @@ function explanation(path, isWhole) {
 
 /** @param {import("../address.js").Route} route @returns {import("../address.js").Page} */
 export function config({ rest: path, query, draw, refresh }) {
-  const tree = new Tree(draw);
+  let shown = "";
+  const tree = new Tree(draw, () => {
+    shown = "";
+    refresh();
+  });
+  /** What the user must know of a large tree's rows. */
+  let omission = "";
+  /** @param {string[]} readable */
+  async function readTree(readable) {
+    const { filter } = tree;
+    if (tree.isLarge && filter) {
+      omission = "The filter shows the first 200 matches.";
+      return readParts(path, readable, matching(filter));
+    }
+    let [isLarge, cut] = [false, ""];
+    /** @param {string} at */
+    const isOpen = (at) => tree.opened.get(at) ?? at === "app";
+    /** @param {string} at @param {boolean} isCut */
+    const onLarge = (at, isCut) => ([isLarge, cut] = [true, isCut ? at : cut]);
+    const value = await readParts(path, readable, (part) => readOpen(part, isOpen, onLarge));
+    tree.isLarge = isLarge;
+    omission = cut && `${realPaths(cut)} has more keys than are shown. The filter finds them.`;
+    return value;
+  }
   /** @type {ValueEditor | undefined} */
   let editor;
   /** @param {import("../view/tree.js").Row} row */
@@ -153,7 +175,6 @@ export function config({ rest: path, query, draw, refresh }) {
   }
   /** @type {() => unknown} */
   let content = () => null;
-  let shown = "";
   return {
     title: realPaths(path) || "Configuration",
     get isDirty() {
@@ -172,13 +193,14 @@ export function config({ rest: path, query, draw, refresh }) {
       const delayMs = (await denialReason("config_get")) ? 3000 : 20_000;
       const log = await loadLog(logged);
       // Only a log of all readable paths shows that nothing has changed.
+      const asked = JSON.stringify([tree.filter, [...tree.opened]]);
       const newest =
         String(logged) === String(readable) && logged.length
           ? JSON.stringify([log[0], rights])
           : "";
       if (newest && newest === shown) return delayMs;
       const [value, blame, diffDenial, rollbackDenial] = await Promise.all([
-        readParts(path, readable),
+        readTree(readable),
         loadBlame(blamed),
         denialReason("config_diff"),
         denialReason("config_rollback"),
@@ -198,9 +220,13 @@ export function config({ rest: path, query, draw, refresh }) {
       content = () =>
         html`${pageActions(actions, path && historyButton(`path:${path}`))}
         ${note && html`<p class="cause">${note}</p>`} ${compared}
-        ${card("Values", html`<div class="tree">${tree.view(root(path, value), columns)}</div>`)}
+        ${card("Values", [
+          html`<div class="tree">${tree.view(root(path, value), columns)}</div>`,
+          omission ? html`<p class="dim">${omission}</p>` : null,
+        ])}
         ${logged.length ? changeCard(path, log, may, query) : null}`;
-      shown = newest;
+      // The user may have typed or opened more meanwhile.
+      shown = asked === JSON.stringify([tree.filter, [...tree.opened]]) ? newest : "";
       editor?.renewPreview();
       return delayMs;
     },

@@ -1,7 +1,8 @@
 // The names and paths that contain a text, among those that the user may list.
 
 import { html } from "../lib/lit-html.js";
-import { permittedPaths, readParts } from "../values.js";
+import { matching, permittedPaths, readParts } from "../values.js";
+import { isMap, isSecret } from "../view/json.js";
 import { listNames } from "../view/search.js";
 import { descendants, preview, root } from "../view/tree.js";
 import { card, filterForm, pageLink, plainPage, table } from "../view/widgets.js";
@@ -19,10 +20,13 @@ function results(title, columns, rows) {
     : null;
 }
 
+/** The search brings a map without its keys. @param {import("../view/tree.js").Row} row */
+const valueOf = (row) => (isMap(row.value) && !isSecret(row.value) ? null : preview(row));
+
 /** A match does not bring everything below it along. @param {string} text */
 async function findPaths(text) {
   const [readable] = await permittedPaths("", ["config_get"]);
-  return descendants(root("", await readParts("", readable))).filter(
+  return descendants(root("", await readParts("", readable, matching(text)))).filter(
     ({ path, name }) =>
       name.toLowerCase().includes(text) ||
       path.toLowerCase().includes(text, path.lastIndexOf("/") + 1 - text.length),
@@ -60,12 +64,12 @@ export function search({ query }) {
             head: "Path",
             cell: (row) => pageLink(`config/${row.path}`, unescapeKey(realPaths(row.path))),
           },
-          { head: "Value", cell: preview, wide: true },
+          { head: "Value", cell: valueOf, wide: true },
         ],
         paths,
       )}
       ${names.length || paths.length ? null : html`<p class="dim">No name or path that you may list contains that.</p>`}`;
   });
-  // Each load reads the whole configuration.
+  // Each load searches the whole configuration.
   return { ...page, ignoresEvents: true, load: () => page.load().then(() => 300_000) };
 }

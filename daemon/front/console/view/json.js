@@ -71,3 +71,6 @@ export function withLineEnds(typed, opened = "") {
   if (opened.replace(/\r\n?/g, "\n") === typed) return opened;
   return opened.includes("\r\n") ? typed.replace(/\r?\n/g, "\r\n") : typed;
 }
+
+/** Stands for a map of the configuration that has not been read. */
+export const UNREAD = Object.freeze({});

@@ -1,7 +1,7 @@
 // The configuration as a tree that folds, with a filter.
 
 import { html, nothing } from "../lib/lit-html.js";
-import { escapeInvisible, escapeKey, isMap, isSecret } from "./json.js";
+import { UNREAD, escapeInvisible, escapeKey, isMap, isSecret } from "./json.js";
 import { code } from "./value.js";
 import { pageLink, table } from "./widgets.js";
 import { realPaths } from "./words.js";
@@ -15,7 +15,7 @@ const PREVIEW_LENGTH = 100;
 
 /** @param {unknown} value @returns {value is Record<string, unknown>} */
 export const isBranch = (value) =>
-  isMap(value) && Object.keys(value).length > 0 && !isSecret(value);
+  value === UNREAD || (isMap(value) && Object.keys(value).length > 0 && !isSecret(value));
 
 /** @param {string} path @param {unknown} value @returns {Row} */
 export const root = (path, value) => ({ path, name: path, value, depth: -1 });
@@ -42,8 +42,8 @@ function unfoldedAtFirst(top) {
   const own = top.path ? top : children(top).find((row) => row.path === "app");
   if (!own) return [];
   const all = descendants(own);
-  if (all.length <= UNFOLDED_MAX) return [own, ...all];
-  const firstValue = all.findIndex((row) => !isBranch(row.value));
+  if (all.length <= UNFOLDED_MAX) return [own, ...all.filter((row) => row.value !== UNREAD)];
+  const firstValue = all.findIndex((row) => row.value === UNREAD || !isBranch(row.value));
   return top.path ? [] : [own, ...all.slice(0, firstValue)];
 }
 
@@ -51,6 +51,7 @@ function unfoldedAtFirst(top) {
 export function preview({ path, value }) {
   if (value === undefined) return html`<small>not set</small>`;
   if (isSecret(value)) return html`<small>secret</small>`;
+  if (value === UNREAD) return html`<small>…</small>`;
   if (isBranch(value)) {
     const count = Object.keys(value).length;
     return html`<small class="whole">${count} ${count === 1 ? "entry" : "entries"}</small>`;
@@ -78,9 +79,13 @@ export class Tree {
   /** The branches that are open until the user folds them. @type {Set<string>} */
   unfolded = new Set();
 
-  /** @param {() => void} draw */
-  constructor(draw) {
+  /** Whether the node filters the values, and opens their maps, because they are too many. */
+  isLarge = false;
+
+  /** @param {() => void} draw @param {() => void} [reload] reads a large tree again */
+  constructor(draw, reload = () => {}) {
     this.draw = draw;
+    this.reload = reload;
   }
 
   /** @param {Row} row */
@@ -109,6 +114,7 @@ export class Tree {
     const isOpen = this.isOpen(row);
     const toggle = () => {
       this.opened.set(row.path, !isOpen);
+      if (row.value === UNREAD) this.reload();
       this.draw();
     };
     const fold = html`<button
@@ -131,6 +137,7 @@ export class Tree {
     this.filter = /** @type {HTMLInputElement} */ (event.target).value.trim().toLowerCase();
     this.limit = PAGE_ROWS;
     this.opened.clear();
+    if (this.isLarge) this.reload();
     this.draw();
   };
 
@@ -144,11 +151,13 @@ export class Tree {
    * @param {import("./widgets.js").Column[]} more
    */
   view(top, more) {
-    if (top.value === undefined || (!isBranch(top.value) && JSON.stringify(top.value) === "{}"))
+    const isEmpty = !isBranch(top.value) && JSON.stringify(top.value) === "{}";
+    const hasNoMatch = isEmpty && this.isLarge && Boolean(this.filter);
+    if (top.value === undefined || (isEmpty && !hasNoMatch))
       return table([], [], "Nothing is set here.");
     const name = { head: "Name", cell: (/** @type {Row} */ row) => this.name(row) };
     const columns = [name, { head: "Value", cell: preview }, ...more];
-    if (!isBranch(top.value)) {
+    if (!isBranch(top.value) && !hasNoMatch) {
       const whole = wholeText(top.value);
       return [table(whole ? [name, ...more] : columns, [top]), whole];
     }
