@@ -13,17 +13,21 @@ import time
 
 import tiebeam
 
+from .cluster import PATIENCE
+
 
 @contextlib.contextmanager
-def bystander(cluster):
+def bystander(cluster, pause_s=0.25):
     """Gives a map that has, after the `with`, a line of latencies for each kind of call."""
     environment = cluster.cli_environment() | {"PYTHONPATH": os.pathsep.join(sys.path)}
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-    lines = {}
-    with subprocess.Popen([sys.executable, "-m", __name__], env=environment, **pipes) as process:
+    argv, lines = [sys.executable, "-m", __name__, str(pause_s)], {}
+    with subprocess.Popen(argv, env=environment, **pipes) as process:
         process.stdout.readline()
-        yield lines
-        lines.update(json.loads(process.communicate()[0]))
+        try:
+            yield lines
+        finally:
+            lines.update(json.loads(process.communicate(timeout=3 * PATIENCE)[0]))
 
 
 def _line(times):
@@ -32,7 +36,7 @@ def _line(times):
     return f"{len(times)} calls, p50 {p50:.1f} ms, p99 {p99:.1f} ms, most {times[-1]:.0f} ms"
 
 
-def _call_until_input_ends(client):
+def _call_until_input_ends(client, pause_s):
     calls = {
         "config_set": lambda: client.config_set("app/bystander", str(time.time())),
         "config_get": lambda: client.config_get("app/bystander"),
@@ -45,9 +49,10 @@ def _call_until_input_ends(client):
             began = time.monotonic()
             call()
             times[name].append(1000 * (time.monotonic() - began))
-        if select.select([sys.stdin], [], [], 0.25)[0]:
+        if select.select([sys.stdin], [], [], pause_s)[0]:
             return {name: _line(each) for name, each in times.items()}
 
 
 if __name__ == "__main__":
-    print(json.dumps(_call_until_input_ends(tiebeam.Client.from_environment(timeout=90))))
+    client = tiebeam.Client.from_environment(timeout=PATIENCE)
+    print(json.dumps(_call_until_input_ends(client, float(sys.argv[1]))))

@@ -103,21 +103,24 @@ def commands(cluster, numbers):
         cluster.output("command_run", COMMAND, user=getpass.getuser())
 
 
-@pytest.mark.parametrize(
-    ("load", "count"), [(make_changes, 400), (single_changes, 100), (commands, 20)]
-)
-def test_a_plain_job_beside_the_last_release(tmp_path_factory, load, count):
+def compare_with_last_release(tmp_path_factory, load, count, size=1):
+    """Prints the cost of a job in two clusters of this size, which take turns at `count` jobs."""
     older = os.environ.get("TIEBEAM_OLDER") or lacking("TIEBEAM_OLDER")
     settings = {"exec.enabled": True, "exec.allow": "/bin/true", "exec.users": getpass.getuser()}
     cpu, elapsed = {}, {}
+
+    def used_ms(cluster):
+        return sum(map(family_cpu_ms, cluster.nodes))
+
     with contextlib.ExitStack() as stack:
         for daemon in (older, program("tiebeamd")):
-            cluster = Cluster(tmp_path_factory.mktemp("c"), settings=settings)
-            cluster.nodes[0].program = daemon
+            cluster = Cluster(tmp_path_factory.mktemp("c"), size, settings)
+            for node in cluster.nodes:
+                node.program = daemon
             stack.enter_context(cluster)
             cpu[cluster], elapsed[cluster] = [], []
         for turn in range(10):
-            before = {cluster: family_cpu_ms(cluster.nodes[0]) for cluster in cpu}
+            before = {cluster: used_ms(cluster) for cluster in cpu}
             for cluster in list(cpu)[:: 1 if turn % 2 else -1]:
                 begun = time.perf_counter()
                 load(cluster, range(turn * count, (turn + 1) * count))
@@ -125,13 +128,20 @@ def test_a_plain_job_beside_the_last_release(tmp_path_factory, load, count):
             # A node archives and indexes after it has answered.
             time.sleep(0.5)
             for cluster, turns in cpu.items():
-                turns.append((family_cpu_ms(cluster.nodes[0]) - before[cluster]) / count)
+                turns.append((used_ms(cluster) - before[cluster]) / count)
     print(f"\n{load.__name__}, for each job:")
     for what, costs in {"CPU": cpu, "elapsed": elapsed}.items():
         old, new = (turns[1:] for turns in costs.values())
         ratios = sorted(one / other for one, other in zip(new, old, strict=True))
         print(f"  {what}: {median(new):.3f} ms, {median(old):.3f} in the last release")
         print(f"    ratio {median(ratios):.3f}, from {ratios[0]:.2f} to {ratios[-1]:.2f}")
+
+
+@pytest.mark.parametrize(
+    ("load", "count"), [(make_changes, 400), (single_changes, 100), (commands, 20)]
+)
+def test_a_plain_job_beside_the_last_release(tmp_path_factory, load, count):
+    compare_with_last_release(tmp_path_factory, load, count)
 
 
 def test_a_sleeping_plugin(cluster, gate):
