@@ -13,6 +13,7 @@ from lab.folders import files_with
 from lab.records import wait_for_access_records, wait_for_record
 from lab.restore import back_up
 from lab.watchers import wait_for_watchers
+from limits.bulk import VALUES_MAX, fill_up
 from values.vault import mark, new_password, revision
 
 pytestmark = pytest.mark.long
@@ -417,14 +418,12 @@ def test_the_limit_counts_the_bytes_of_a_text(cluster, shop, text):
     check(shop, ("DELETE @/text", True))
 
 
-def test_a_full_configuration_refuses_more(shop):
-    text = "x" * (500 << 10)
-    check(
-        shop,
-        *((f"PUT @/{number} {text}", True) for number in range(8)),
-        (f"PUT @/more {text}", 413),
-        ("DELETE @?recurse", True),
-    )
+def test_a_full_configuration_refuses_more(make_cluster):
+    cluster = make_cluster(2)
+    shop = Tenant(cluster)
+    check(shop, ("PUT @/a 1", True), ("PUT @/b 2", True))
+    fill_up(cluster, VALUES_MAX - 1)
+    check(shop, ("PUT @/last 3", True), ("PUT @/more 4", 413), ("DELETE @?recurse", True))
 
 
 def test_a_refusal_names_the_route_or_the_change_in_its_way(admin, shop):

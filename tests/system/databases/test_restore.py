@@ -1,6 +1,5 @@
 """Restores from a real S3 server, by pgBackRest."""
 
-import itertools
 import os
 import time
 from datetime import UTC, datetime, timedelta
@@ -10,6 +9,7 @@ import pytest
 from lab.cluster import lacking, wait_for
 from lab.databases import Writers
 from lab.s3 import SECRET_KEY
+from limits.bulk import fill_up
 
 
 def next_whole_second():
@@ -111,11 +111,8 @@ def test_a_full_configuration_stops_no_first_backup(make_site):
     site = make_site(size=1)
     database = site.create(redundancy=1)
     site.add_directory_store()
-    numbers = itertools.count()
-    for size in (60_000, 4000, 200, 1):
-        while site.cluster.exec("config_set", path=f"app/hog/{next(numbers)}", value="x" * size).ok:
-            pass
-    assert "The largest path is app/hog" in site.problems()
+    fill_up(site.cluster)
+    assert "The largest path is app/junk" in site.problems()
     database.back_up()
     nightly = {"backup_name": "nightly", "backup_volume_name": "depot", "level": 0, "hour": 2}
     database.exec("db_backup_add_schedule", **nightly).check()

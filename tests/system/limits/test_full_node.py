@@ -14,6 +14,7 @@ from lab.cluster import Cluster, wait_for
 from lab.folders import disk_bytes, disk_folder
 from lab.seeds import dice
 from lab.watchers import metrics
+from limits.bulk import MIB, VALUES_MAX
 from limits.load import BATCH, CONNECTIONS, Rpc, peak_mb, reset_peak, wait_idle
 
 pytestmark = pytest.mark.bench
@@ -28,15 +29,16 @@ def cluster():
 
 
 def fill_configuration(cluster):
+    """Values of this size come near both limits."""
     generator, values = dice(), 0
-    while (now := metrics(cluster, cluster.nodes[0]))["config_bytes"] < 0.95 * (4 << 20):
+    while (now := metrics(cluster, cluster.nodes[0]))["config_values"] < 0.95 * VALUES_MAX:
         hosts = {
-            f"host{host}": {f"item{key}": generator.randbytes(16).hex() for key in range(20)}
+            f"host{host}": {f"item{key}": generator.randbytes(105).hex() for key in range(20)}
             for host in range(100)
         }
         cluster.client.config_set(f"app/hosts/from{values}", hosts)
         values += 2000
-    print(f"configuration: {now['config_bytes'] / (1 << 20):.2f} MiB, {values} values")
+    print(f"configuration: {now['config_bytes'] / MIB:.2f} MiB, {values} values")
 
 
 def change_with_request_ids(cluster):

@@ -16,6 +16,7 @@ import pytest
 
 from lab.cluster import PATIENCE, Node, own_address, program, wait_for
 from lab.records import wait_for_record
+from limits.bulk import VALUES_MAX, add_values, fill_up, value_count
 from limits.load import BATCH, Rpc, add_pinned_devices, peak_mb, reset_peak
 
 MIB = 1 << 20
@@ -337,18 +338,20 @@ def gauge(rpc, name):
     return int(line.split()[-1])
 
 
-def fill(cluster, admin, size):
-    """Brings the configuration to exactly `size` bytes."""
+def fill(cluster, admin):
+    """Leaves no room for one more byte: only up to 4 MiB may there be so many values."""
 
     def missing():
-        return size - gauge(admin, "tiebeam_config_bytes")
+        return 4 * MIB - gauge(admin, "tiebeam_config_bytes")
 
+    add_values(cluster, VALUES_MAX + 100)
     cluster.output("config_set", path="app/rest", value="")
     while (count := min(15, missing() // 60_100)) > 0:
         value = dict(list(LARGE.items())[:count])
         cluster.output("config_set", path=f"app/fill{missing()}", value=value)
     cluster.output("config_set", path="app/rest", value="x" * missing())
     assert missing() == 0
+    assert cluster.exec("config_set", path="app/more", value=1).cause == "too_large"
 
 
 def size_problems(cluster):
@@ -361,18 +364,19 @@ def test_a_full_configuration_warns_first_and_still_takes_what_keeps_things_safe
     admin = Rpc(cluster)
     cluster.user("eve", "exausers")
     cluster.output("device_set", devices="d1", address=own_address())
-    assert gauge(admin, "tiebeam_config_bytes_max") == 4 * MIB
+    assert gauge(admin, "tiebeam_config_bytes_max") == 64 * MIB
 
-    fill(cluster, admin, 4 * MIB * 80 // 100)
+    fill_up(cluster, VALUES_MAX * 80 // 100 - 1)
     assert size_problems(cluster) == []
-    fill(cluster, admin, 4 * MIB * 80 // 100 + 1)
+    add_values(cluster, VALUES_MAX * 80 // 100)
     [problem] = size_problems(cluster)
-    assert "80 % of its 4 MiB" in str(problem)
+    assert f"80 % of its {VALUES_MAX} values" in str(problem)
+    assert "The largest path is app/junk" in str(problem)
 
-    fill(cluster, admin, 4 * MIB)
-    one_more = {"path": "app/more", "value": 1}
+    add_values(cluster, VALUES_MAX)
+    one_more = {"path": "app/junk/more", "value": 1}
     refusal = attempt(admin.exec, "config_set", one_more)
-    check(cluster, "configuration", refusal, "FAILED", None, f"of {4 * MIB} allowed")
+    check(cluster, "configuration", refusal, "FAILED", None, f"values of {VALUES_MAX} allowed")
     for job, params in [
         ("user_modify", {"username": "eve", "login_enabled": False}),
         ("device_hold", {"devices": "d1", "why": "its fan has stopped"}),
@@ -380,10 +384,12 @@ def test_a_full_configuration_warns_first_and_still_takes_what_keeps_things_safe
     ]:
         before = gauge(admin, "tiebeam_config_bytes")
         cluster.output(job, params)
-        assert gauge(admin, "tiebeam_config_bytes") > before >= 4 * MIB, job
+        assert gauge(admin, "tiebeam_config_bytes") > before, job
+    assert value_count(cluster) > VALUES_MAX
     assert attempt(admin.exec, "config_set", one_more).code == "FAILED"
-    cluster.output("config_delete", path="app/rest")
+    cluster.output("config_delete", path="app/junk")
     cluster.output("config_set", one_more)
+    assert size_problems(cluster) == []
 
 
 def add_node(cluster, node_id):
@@ -396,12 +402,12 @@ def add_node(cluster, node_id):
 def test_a_node_joins_a_full_configuration(make_cluster):
     cluster = make_cluster()
     admin = Rpc(cluster)
-    fill(cluster, admin, 4 * MIB)
+    fill(cluster, admin)
     token, node = cluster.output("node_token")["token"], add_node(cluster, 12)
     began = time.monotonic()
     node.create("join", "--master", cluster.nodes[0].address, "--token", "-", stdin=token)
     node.start()
-    print_line(cluster, "join at 4 MiB", "works", time.monotonic() - began)
+    print_line(cluster, "join when full", "works", time.monotonic() - began)
     assert "12" in cluster.output("cluster_info")["members"]
     assert gauge(admin, "tiebeam_config_bytes") > 4 * MIB
 
@@ -409,7 +415,7 @@ def test_a_node_joins_a_full_configuration(make_cluster):
 @pytest.mark.long
 def test_a_full_configuration_is_restored_under_a_longer_name(make_cluster, tmp_path):
     cluster = make_cluster()
-    fill(cluster, Rpc(cluster), 4 * MIB)
+    fill(cluster, Rpc(cluster))
     values, old = cluster.client.config_get("app"), cluster.nodes[0]
     assert old.stop() == 0
     backup, passphrase = tmp_path / "backup", ["--passphrase-file", cluster.password_file]
@@ -423,13 +429,13 @@ def test_a_full_configuration_is_restored_under_a_longer_name(make_cluster, tmp_
     node.create("restore", "--from", backup, *passphrase)
     node.start()
     cluster.client = cluster.connect()
-    print_line(cluster, "restore at 4 MiB", "works", time.monotonic() - began)
+    print_line(cluster, "restore when full", "works", time.monotonic() - began)
     assert cluster.client.config_get("app") == values
     assert gauge(Rpc(cluster), "tiebeam_config_bytes") > 4 * MIB
 
 
 @pytest.mark.long
-def test_the_devices_of_a_full_configuration_are_imported_again(make_cluster, tmp_path):
+def test_4_mb_of_devices_are_imported_again(make_cluster, tmp_path):
     old, new, file = make_cluster(), make_cluster(), tmp_path / "devices.yaml"
     add_pinned_devices(old, 8400)
     file.write_text(old.cli("config", "get", "devices").stdout)

@@ -98,5 +98,5 @@ def test_a_revert_encrypts_a_value_whose_path_was_marked_meanwhile(cluster):
 def test_secrets_that_cannot_fit_are_refused_before_each_is_checked(cluster):
     schema = {"additionalProperties": {"secret": True, "type": "string"}}
     cluster.output("config_schema_set", path="app/many", schema=schema)
-    ended = cluster.exec("config_set", path="app/many", value=dict.fromkeys(range(60_000), 1))
-    assert "bytes" in ended.description and "schema" not in ended.description
+    ended = cluster.exec("config_set", path="app/many", value=dict.fromkeys(range(70_000), 1))
+    assert "8 MiB" in ended.description and "schema" not in ended.description

@@ -260,7 +260,9 @@ def test_a_permit_for_values_gains_no_definition(cluster):
 def test_a_definition_keeps_to_bytes_max(cluster):
     team = Team(cluster, bytes_max=1000)
     apply(team.ci, team.definition(text="x" * 500)).check()
-    assert "bytes_max" in apply(team.ci, team.definition(text="x" * 2000)).description
+    diff, applied = (team.ci.run(job, definition=team.definition(text="x" * 2000)) for job in JOBS)
+    assert "bytes_max" in applied.description
+    assert (diff.name, diff.description) == (applied.name, applied.description)
 
 
 def test_a_refusal_for_a_path_names_the_closest_permit(cluster, team):

@@ -110,7 +110,6 @@ BAD_FILES = {
     "Consul's keys": ("consul", consul(UNFIT), UNFIT_CAUSES),
     "etcd's keys": ("etcd", etcd(UNFIT), UNFIT_CAUSES),
     "first page": ("etcd", etcd(PAIRS, more=True), ["--limit"]),
-    "too large": ("env", assignments(dict.fromkeys(range(150), "x" * 60_000)), ["in parts"]),
 }
 
 
