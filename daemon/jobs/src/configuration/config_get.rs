@@ -38,8 +38,8 @@ params! { struct Args<'a> {
     after: Option<&'a str> = optional(Line);
     /// return only the keys whose name or value has this text, in any case: the first 200 of each
     find: Option<&'a str> = optional(Line);
-    /// fail if the values have more bytes than this (default and maximum: 8 MiB)
-    bytes_max: Option<u64> = optional(Int).with_minimum(1);
+    /// fail if a map has more bytes than this, from 512 KiB to the default of 8 MiB
+    bytes_max: Option<u64> = optional(Int).with_minimum(512 << 10);
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -160,8 +160,12 @@ async fn config_get(run: Run) -> Result<Value, JobError> {
         _ => {
             let asked = args.bytes_max.and_then(|it| usize::try_from(it).ok());
             let bytes_max = asked.unwrap_or(usize::MAX).min(VALUES_BYTES_MAX);
-            if bytes_to_depth(node, depth) > bytes_max {
-                return Err(too_large_error(&run, (&path, node), revision, bytes_max));
+            if node.as_map().is_some() && bytes_to_depth(node, depth) > bytes_max {
+                let mut seen = json!({});
+                redactor.redact(&path, &mut seen);
+                // The keys of a withheld map are a part of its secret.
+                let keys = largest_keys(&path, node).filter(|_| seen == json!({}));
+                return Err(too_large_error(&run, (&path, keys), revision, bytes_max));
             }
             node.value_to_depth(depth)
         }
@@ -173,16 +177,16 @@ async fn config_get(run: Run) -> Result<Value, JobError> {
 /// Its output has the revision at which to read the pieces.
 fn too_large_error(
     run: &Run,
-    (path, node): (&ConfigPath, &TreeNode),
+    (path, keys): (&ConfigPath, Option<String>),
     revision: Option<u64>,
     bytes_max: usize,
 ) -> JobError {
-    let keys = largest_keys(path, node).map(|keys| format!(", such as {keys}"));
+    let keys = keys.map(|keys| format!(", such as {keys}"));
     let text = format!(
-        "{} has {} bytes, and a read returns at most {bytes_max}. Ask for a path below it{}, or use \
+        "{} has more than the {} KiB that this read may return. Ask for a path below it{}, or use \
          `tiebeam config export`",
         if path.is_root() { "the configuration" } else { path.as_str() },
-        node.size_bytes(),
+        bytes_max >> 10,
         keys.unwrap_or_default(),
     );
     let output = Some(json!({"revision": revision.unwrap_or(run.state().revision)}));
