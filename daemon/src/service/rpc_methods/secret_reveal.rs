@@ -113,7 +113,10 @@ pub(super) async fn reveal_secrets(
     authorize_config_read(engine, user, path, true)?;
     let (at, shown) = match path.section() {
         "app" => (path.clone(), output),
-        _ if path.is_root() => (path.child("app"), &mut output["app"]),
+        _ if path.is_root() => match output.get_mut("app") {
+            Some(values) => (path.child("app"), values),
+            None => return Ok(()),
+        },
         _ => return Err(RpcError::invalid("reveal", "only secrets below `app` can be read")),
     };
     let changed = || RpcError::new(ErrorCode::Conflict, "a secret has just changed; call again");

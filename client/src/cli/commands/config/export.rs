@@ -76,8 +76,12 @@ impl Command {
             params["after"] = json!(after);
             let piece = client.read_config(params.clone())?;
             let last = pieces::last_path(path, &piece);
-            if last == path || last == after {
+            if last == path {
                 return Ok(whole);
+            }
+            if last == after {
+                let message = format!("{after} is withheld, and too large to be passed over");
+                return Err(CliError::Failed { message, hint: Some("export other paths".into()) });
             }
             pieces::join(&mut whole, piece);
             after = last;

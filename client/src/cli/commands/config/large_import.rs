@@ -11,6 +11,7 @@ use crate::cli::output::config_diff::render_config_diff;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::session::CliSession;
 use serde_json::{Value, json};
+use std::collections::HashSet;
 use tiebeam_proto::limits::{CALL_BYTES_MAX, CALL_VALUES_MAX, CONFIG_LIMITS, NESTING_MAX};
 use tiebeam_proto::pieces::{self, PIECE_BYTES};
 use tiebeam_proto::{ResultObject, json as limited_json};
@@ -44,7 +45,7 @@ fn changes_of(preview: &ResultObject) -> Vec<Value> {
 }
 
 /// Earlier pieces add maps, so only the replaced values of two previews can be compared.
-fn replaced(diff: &[Value]) -> Vec<[&Value; 2]> {
+fn replaced(diff: &[Value]) -> HashSet<[&Value; 2]> {
     diff.iter().filter_map(|change| Some([&change["path"], change.get("old")?])).collect()
 }
 
@@ -100,7 +101,7 @@ impl LargeImport<'_> {
     fn apply(&self, session: &mut CliSession, piece: &Previewed) -> Result<ResultObject, CliError> {
         if !self.yes {
             let now = changes_of(&preview::fetch(session, JOB, piece.params.clone())?);
-            if replaced(&now) != replaced(&piece.diff) {
+            if !replaced(&now).is_subset(&replaced(&piece.diff)) {
                 let text = format!("{} was changed after the preview", self.path);
                 return Err(conflict_error(&text, "repeat the command to see the new diff"));
             }
