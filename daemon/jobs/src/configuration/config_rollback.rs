@@ -107,6 +107,8 @@ fn old_values(
 ) -> Result<Vec<(ConfigPath, Option<Value>)>, JobError> {
     let mut paths = vec![at];
     if paths[0].section() == "app" {
+        // A value that differs only by the time of apply must go back too.
+        run.depend_on(&paths[0]);
         let all = diff::differences(old, &run.state().config, &paths[0]);
         run.check_differences(&all)?;
         paths = all.into_iter().map(|it| it.at).collect();
