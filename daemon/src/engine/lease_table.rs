@@ -25,6 +25,13 @@ pub struct Offer {
     pub result: oneshot::Sender<LeaseResult>,
 }
 
+pub enum Offered {
+    NotTaken,
+    Applied(LeaseResult),
+    /// The step may still be in the log.
+    Unknown,
+}
+
 #[derive(Default)]
 struct Waiting {
     moved_up: Notify,
@@ -72,17 +79,19 @@ impl Place<'_> {
         self.waiting.moved_up.notified().await;
     }
 
-    /// Offers the step while `sleep` lasts. If a release has proposed it, also returns its result.
+    /// Offers the step while `sleep` lasts. Also returns what has become of it.
     pub async fn offer_during<T>(
         &self,
         proposal: LeaseProposal,
         sleep: impl Future<Output = T>,
-    ) -> (T, Option<LeaseResult>) {
+    ) -> (T, Offered) {
         let (result, proposed) = oneshot::channel();
         *self.waiting.offer.lock() = Some(Offer { proposal, result });
         let woken = sleep.await;
-        *self.waiting.offer.lock() = None;
-        (woken, proposed.await.ok())
+        if self.waiting.offer.lock().take().is_some() {
+            return (woken, Offered::NotTaken);
+        }
+        (woken, proposed.await.map_or(Offered::Unknown, Offered::Applied))
     }
 }
 

@@ -5,7 +5,7 @@ use super::value_watch::{Consistency, confirm};
 use super::{RpcLoginRequirement, RpcMethodDeclaration, caller_name, interruption, tree};
 use crate::auth::AccessDetails;
 use crate::engine::Engine;
-use crate::engine::lease_table::Offer;
+use crate::engine::lease_table::{Offer, Offered};
 use crate::pipeline::submit::format_request_source;
 use crate::state::proposer::ProposeError;
 use serde::Deserialize;
@@ -139,7 +139,6 @@ async fn release(
     let next = own.and_then(|it| engine.leases.take_offer(it.keys.iter().next()?));
     let pass_on = async {
         let Some(Offer { proposal, result }) = next else { return };
-        // Without a result, the waiter looks for itself.
         if let Ok(applied) = propose(&engine, proposal).await {
             drop(result.send(applied));
         }
@@ -276,7 +275,11 @@ impl Waiter<'_> {
                 }
             };
             match place.offer_during(self.proposal(), sleep).await {
-                (_, Some(Ok(shown))) => return self.fence_in(&shown).map(Ok),
+                (_, Offered::Applied(Ok(shown))) => return self.fence_in(&shown).map(Ok),
+                (_, Offered::Unknown) => {
+                    let error = ProposeError::Unknown.to_rpc_error(true);
+                    return Err(RpcError { hint: None, ..error });
+                }
                 (woken, _) => woken?,
             }
         }
