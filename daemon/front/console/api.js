@@ -84,6 +84,15 @@ export async function read(job, params = {}) {
 }
 
 /**
+ * As `read`. During an upgrade the master may lack the parameter `name`, and then answers more.
+ * @param {string} job @param {Record<string, unknown>} params @param {string} name
+ */
+export const readNarrowly = (job, params, name) =>
+  read(job, params).catch((error) =>
+    error.data?.field === name ? read(job, { ...params, [name]: undefined }) : Promise.reject(error),
+  );
+
+/**
  * Runs a job to its end, and returns its result. Any outcome but ok is thrown.
  * @param {string} job @param {object} kwargs @returns {Promise<any>}
  */

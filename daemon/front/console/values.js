@@ -1,6 +1,6 @@
 // Reads the configuration as far as the user may: all of it, or the paths of their permits.
 
-import { call, denialReason, ignoreFailure, read } from "./api.js";
+import { call, denialReason, ignoreFailure, read, readNarrowly } from "./api.js";
 import { UNREAD, escapeKey, isMap } from "./view/json.js";
 import { unescapeKey } from "./view/words.js";
 
@@ -38,7 +38,7 @@ export const readValue = (path) => read("config_get", { path }).catch(ignoreFail
 
 /** Returns `UNREAD` if the values are too large. @param {object} params */
 const readIfSmall = (params) =>
-  read("config_get", { bytes_max: WHOLE_BYTES_MAX, ...params }).catch((error) =>
+  readNarrowly("config_get", { bytes_max: WHOLE_BYTES_MAX, ...params }, "bytes_max").catch((error) =>
     error.data?.cause === "too_large" ? UNREAD : ignoreFailure(error),
   );
 
@@ -66,9 +66,16 @@ export async function readOpen(path, isOpen, onLarge) {
   return level;
 }
 
+/** A map that matches by its name comes without its keys. @param {any} value */
+function markUnread(value) {
+  for (const [name, member] of Object.entries(isMap(value) ? value : {}))
+    value[name] = isMap(member) && !Object.keys(member).length ? UNREAD : markUnread(member);
+  return value;
+}
+
 /** The first keys whose name or value has this text. @param {string} find */
 export const matching = (find) => (/** @type {string} */ path) =>
-  read("config_get", { path, find }).catch(ignoreFailure);
+  readNarrowly("config_get", { path, find }, "find").then(markUnread, ignoreFailure);
 
 /**
  * The value at `path`, with only the given parts.

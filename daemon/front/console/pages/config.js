@@ -2,7 +2,7 @@
 // two revisions.
 
 import { pageUrl } from "../address.js";
-import { Refusal, denialReason, ignoreFailure, read } from "../api.js";
+import { Refusal, denialReason, ignoreFailure, read, readNarrowly } from "../api.js";
 import { html } from "../lib/lit-html.js";
 import { covers, matching, permittedPaths, readOpen, readParts } from "../values.js";
 import { isMap, escapeInvisible } from "../view/json.js";
@@ -88,7 +88,7 @@ function changeCard(path, log, { mayCompare, mayRollBack }, query = {}) {
 /** @param {string} path @param {Record<string, string>} query */
 async function comparison(path, { from, to }) {
   /** @type {any[]} */
-  const changes = await read("config_diff", { from, to, path: path || undefined });
+  const changes = await readNarrowly("config_diff", { from, to, path: path || undefined }, "path");
   return card(`From revision ${from} to ${to ?? "now"}`, diff(changes));
 }
 
