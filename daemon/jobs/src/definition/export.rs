@@ -4,24 +4,60 @@ use super::document::{CLUSTER_KEY, Section};
 use super::{devices, permits, secrets};
 use crate::feeds::feed_config::NotificationFormat;
 use crate::schedules::cron_pattern::UTC;
+use crate::{JobError, Run};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use tiebeam_core::config::general_settings::SETTINGS;
 use tiebeam_core::config::keys::has_leaf;
-use tiebeam_core::config::path::path;
+use tiebeam_core::config::path::{path, without_descendants};
 use tiebeam_core::config::tree::{MapKey, TreeNode, sealed_ciphertext};
 use tiebeam_core::config::validation::BUILT_IN_GROUPS;
 use tiebeam_core::job::declaration::Params;
 use tiebeam_core::job::deferred::START_WINDOW_S;
 use tiebeam_core::saved_plans::is_redacted_secret;
 use tiebeam_core::{ConfigPath, ConfigTree, State};
+use tiebeam_proto::FailureCause;
 use tiebeam_proto::keys::path_of_key;
+use tiebeam_proto::limits::VALUES_BYTES_MAX;
 use tiebeam_proto::locks;
 
+/// Adds the section `values`, which must fit the call that applies it.
+pub(super) fn add_values(
+    run: &Run,
+    definition: &mut Value,
+    paths: &BTreeSet<ConfigPath>,
+) -> Result<(), JobError> {
+    let config = run.config();
+    let mut nodes = Vec::new();
+    for at in without_descendants(paths) {
+        match config.get(&at) {
+            Some(app) if at.depth() == 1 => {
+                nodes.extend(app.children().map(|(name, node)| (at.child(name), node)));
+            }
+            node => nodes.extend(node.map(|node| (at, node))),
+        }
+    }
+    if nodes.iter().map(|(_, node)| node.size_bytes()).sum::<usize>() > VALUES_BYTES_MAX {
+        let text = format!(
+            "the values have more than {} MiB: give smaller `paths`, or [] for none. `tiebeam \
+             config export` takes any size",
+            VALUES_BYTES_MAX >> 20
+        );
+        return Err(JobError::caused(FailureCause::TooLarge, text));
+    }
+    for (at, node) in nodes {
+        definition[Section::Values.name()][at.as_str()] =
+            with_references(&at, node.to_sealed_value());
+    }
+    Ok(())
+}
+
+/// All sections but `values`.
 pub(super) fn cluster(state: &State) -> Value {
     let mut definition = json!({CLUSTER_KEY: state.cluster.name});
-    for section in Section::all().filter(|it| *it != Section::Permits) {
+    for section in Section::all().filter(|it| ![Section::Permits, Section::Values].contains(it)) {
         let entries = entries(&state.config, section);
         if !entries.is_empty() {
             definition[section.name()] = Value::Object(entries);
@@ -39,11 +75,9 @@ pub(super) fn entries(config: &ConfigTree, section: Section) -> Params {
     if section == Section::Settings {
         return settings(config);
     }
-    let top = path(&[if section == Section::Values { "app" } else { section.name() }]);
+    let top = path(&[section.name()]);
     let export = |(name, node): (&MapKey, &Arc<TreeNode>)| {
-        let at = top.child(name);
-        let fields = entry(section, name, &at, node.to_sealed_value())?;
-        Some((if section == Section::Values { at.to_string() } else { name.to_string() }, fields))
+        Some((name.to_string(), entry(section, name, &top.child(name), node.to_sealed_value())?))
     };
     config.children(&[top.as_str()]).filter_map(export).collect()
 }

@@ -18,7 +18,7 @@ mod values;
 
 use crate::configuration::config_schema_set::refuse_spelt_out_secret;
 use crate::framework::execution::review_changes;
-use crate::framework::params::params;
+use crate::framework::params::{Strings, params};
 use crate::shared::config_path_permits::{any_permits, check_size_of_marks};
 use crate::shared::template_changes::preview::{Sight, failing_templates};
 use crate::{Job, JobError, Run};
@@ -26,6 +26,7 @@ use apply::{Apply, Role};
 use document::{Definition, Section};
 use serde_json::{Value, json};
 use tiebeam_core::access::permits::Permit;
+use tiebeam_core::config::path::path;
 use tiebeam_core::feature_level::SITE_SAFETY;
 use tiebeam_core::job::declaration::{Declaration, Params, Redaction};
 use tiebeam_core::{ConfigPath, State};
@@ -44,6 +45,8 @@ params! { struct Args<'a> {
 params! { struct ExportArgs<'a> {
     /// the definition's `name`, by which the cluster knows what it has applied
     name: Option<&'a str> = optional(Line);
+    /// export only the values at these paths, or none for [] (default: all)
+    paths: Option<Strings<'a>> = optional(Lines);
 }}
 
 pub(crate) static EXPORT: Job = Job {
@@ -141,8 +144,15 @@ fn check_call<'a>(state: &State, params: &'a Params) -> Result<Definition<'a>, R
 }
 
 async fn cluster_export(run: Run) -> Result<Value, JobError> {
+    let ExportArgs { name, paths } = ExportArgs::read(run.params());
+    let parse = |text: &str| {
+        let path = ConfigPath::parse(text).ok().filter(|it| it.section() == "app");
+        path.ok_or_else(|| RpcError::invalid("paths", "give paths such as app/web"))
+    };
+    let paths = paths.map(|all| all.iter().map(parse).collect()).transpose()?;
     let mut definition = export::cluster(&run.state());
-    if let Some(name) = ExportArgs::read(run.params()).name {
+    export::add_values(&run, &mut definition, &paths.unwrap_or([path(&["app"])].into()))?;
+    if let Some(name) = name {
         definition[document::NAME_KEY] = json!(name);
     }
     Ok(definition)

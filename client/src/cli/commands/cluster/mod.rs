@@ -42,6 +42,9 @@ enum Below {
         /// Give the definition a name, so that --prune removes exactly what has left it
         #[arg(long)]
         name: Option<String>,
+        /// Export only the values at these paths; without a path, no values
+        #[arg(long, value_name = "PATH", num_args = 0..)]
+        paths: Option<Vec<String>>,
     },
     /// Print what an apply would change; the exit status is 7 if there is a difference
     Diff {
@@ -160,9 +163,9 @@ fn without_ownership(changes: &Value) -> Value {
     changes.as_array().into_iter().flatten().filter(|it| !is_note(it)).cloned().collect()
 }
 
-fn export(session: &mut CliSession, name: Option<String>) -> Result<CliExitStatus, CliError> {
-    let params = Value::from_iter(name.map(|name| ("name", name)));
+fn export(session: &mut CliSession, params: Value) -> Result<CliExitStatus, CliError> {
     let result = session.client()?.run("cluster_export", params, &StartOptions::default())?;
+    session.print_warnings(result.result_warnings);
     let definition = result.result_output.unwrap_or_default();
     match session.screen.json {
         true => session.print_value(&definition)?,
@@ -259,7 +262,10 @@ fn apply_plan(
 impl RunnableSubcommand for ClusterCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         match self.below {
-            Below::Export { name } => export(session, name),
+            Below::Export { name, paths } => {
+                let given = [("name", json!(name)), ("paths", json!(paths))];
+                export(session, given.into_iter().filter(|(_, it)| !it.is_null()).collect())
+            }
             Below::Diff { sources, check_templates } => {
                 let call = Call::read(&sources, session)?;
                 diff(session, &call, check_templates)
