@@ -2,7 +2,7 @@
 //!
 //! A copy is a record of its own. It directly follows the record of the job that made its revision,
 //! so it is found without an index. A large one is cut into pieces, and each of the next revisions
-//! brings one, so that no step of apply handles the whole tree. Until then State holds it as a base.
+//! brings one, so that no step of apply handles the whole tree. Until then it is a base.
 
 use super::ApplyContext;
 use super::cluster_recovery::GAP;

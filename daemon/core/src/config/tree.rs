@@ -22,6 +22,7 @@ mod redacted;
 mod sealed;
 mod search;
 mod snapshot_format;
+mod value_count;
 
 use super::path::ConfigPath;
 use super::schema_index::SchemaIndex;
@@ -166,23 +167,6 @@ impl TreeNode {
         match self {
             TreeNode::Map(map) => map.bytes,
             TreeNode::Leaf(leaf) => leaf.bytes,
-        }
-    }
-
-    /// The number of values, as counted for [`tiebeam_proto::limits::CONFIG_VALUES_MAX`]. It must
-    /// bound the memory, so it includes the maps that do not branch, and the items of lists.
-    pub fn value_count(&self) -> usize {
-        fn sixteenths(item: &Value) -> usize {
-            match item {
-                Value::Array(items) => 1 + items.iter().map(sixteenths).sum::<usize>(),
-                Value::Object(members) => 16 + members.values().map(sixteenths).sum::<usize>(),
-                _ => 1,
-            }
-        }
-        match self {
-            TreeNode::Map(map) => map.values + usize::from(map.len() < 2),
-            TreeNode::Leaf(leaf) if leaf.value.is_array() => 1 + sixteenths(&leaf.value) / 16,
-            TreeNode::Leaf(_) => 1,
         }
     }
 
