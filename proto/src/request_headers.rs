@@ -17,6 +17,8 @@ pub const EXEMPT: &str = "tiebeam-exempt";
 pub const WARNING: &str = "tiebeam-warning";
 /// Marks each run of a schedule that an API token has written.
 pub const SCHEDULED_BY_TOKEN: &str = "tiebeam-scheduled-by-token";
+/// Who has issued the API token that has made a plan.
+pub const TOKEN_ISSUER: &str = "tiebeam-token-issuer";
 /// Marks a call of a session whose last code of the second factor is not fresh.
 pub const STALE_CODE: &str = "tiebeam-stale-code";
 /// The size and digest of a read's output that the record does not keep.

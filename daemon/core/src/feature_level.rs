@@ -157,6 +157,8 @@ pub const LEASES: u32 = 25;
 /// From this feature level on, the configuration may exceed 4 MiB. The history copies it less
 /// often, and a large one in pieces. Apply computes a large diff for a job's output.
 pub const LARGE_CONFIG: u32 = 25;
+/// From this feature level on, a team may own service users, freezes and feeds.
+pub const OWNERS: u32 = 25;
 
 /// The level of the previous release. Below it a master runs only what an upgrade or a running
 /// service needs, so no other job compares the cluster's level with one up to here.

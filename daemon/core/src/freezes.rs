@@ -29,6 +29,9 @@ pub struct Freeze {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
     pub overrides: Vec<Override>,
+    /// The team whose owners may change it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -28,6 +28,9 @@ const REMEMBERED_US: u64 = 30 * LIFETIME_US;
 /// A user has this many plans at most. The oldest one is dropped first.
 pub const PLANS_PER_USER_MAX: usize = 1_000;
 
+/// The ids that the master picks for users and groups.
+pub const PICKED_IDS: std::ops::Range<i64> = 1_000_000_000..2_000_000_000;
+
 /// Configuration fields whose values differ in each run of a job, and that plan fingerprints
 /// therefore ignore. Each is given as a section name and a field name.
 const GENERATED_FIELDS: [(&str, &str); 5] = [
@@ -126,9 +129,25 @@ impl DryRunPlanFingerprint {
         let plan = record.result.result_plan.as_ref().filter(|plan| plan["plan"] == *record.job)?;
         match plan.get("targets") {
             Some(targets) => Some(Self::from_job_targets(&JobTargets::deserialize(targets).ok()?)),
-            None => Some(Self::from_config_diff(&Vec::deserialize(&plan["diff"]).ok()?)),
+            None => {
+                let changes = Vec::<Change>::deserialize(&plan["diff"]).ok()?;
+                let mut fingerprint = Self::from_config_diff(&changes);
+                // Each run picks another id. The call's digest binds the rest of a new account.
+                let picked = changes.into_iter().filter(adds_account_with_picked_id);
+                fingerprint.0.extend(picked.map(|change| (change.path, String::new())));
+                Some(fingerprint)
+            }
         }
     }
+}
+
+fn adds_account_with_picked_id(change: &Change) -> bool {
+    let at = ConfigPath::from_unchecked(&change.path);
+    let id = change.value.as_ref().and_then(|entry| entry["id"].as_i64());
+    change.op == ChangeOp::Add
+        && at.depth() == 2
+        && ["users", "groups"].contains(&at.section())
+        && id.is_some_and(|id| PICKED_IDS.contains(&id))
 }
 
 /// Replaces with null the values that would differ between a dry run and the real run: generated

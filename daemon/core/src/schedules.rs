@@ -20,6 +20,9 @@ use tiebeam_proto::time::Time;
 
 /// The configuration section that defines the schedules.
 pub const SECTION: &str = "schedules";
+/// The field of a schedule that a revocation has paused. It has the token's name, and stays until a
+/// person pauses or resumes the schedule.
+pub const REVOKED_TOKEN: &str = "revoked_token";
 /// The prefix of a scheduled job's `reason`. The schedule's name follows it.
 pub const REASON_PREFIX: &str = "schedule ";
 /// A backward jump of the wall clock by more than this counts as a clock correction. The schedules'
@@ -42,6 +45,9 @@ pub struct CronScheduleCursor {
     /// Whether an API token has changed the schedule, and no other login has done so since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_by_token: bool,
+    /// That token as `USER/NAME`, from feature level 25 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -158,6 +164,7 @@ impl State {
                 last_started: previous.last_started,
                 is_failing: false,
                 is_by_token: previous.is_by_token,
+                token: previous.token,
             };
             self.schedule_cursors.insert(name, cursor);
         }
@@ -175,12 +182,17 @@ impl State {
     pub(crate) fn mark_changed_schedules(&mut self, job: &JobRecord, is_by_token: bool) {
         let is_new = |node: &TreeNode| node.revision() == self.revision;
         let section = self.config.get_by_segments(&[SECTION]).filter(|it| is_new(it));
+        let has_names = section.is_some() && self.feature_level >= crate::feature_level::OWNERS;
+        let token =
+            has_names.then(|| tiebeam_proto::request_headers::token_name(&job.request.headers));
+        let token = token.flatten().map(|name| format!("{}/{name}", job.user));
         for (name, entry) in section.into_iter().flat_map(|it| it.children()) {
             if is_new(entry)
                 && (is_by_token || !job.request.is_internal())
                 && let Some(cursor) = self.schedule_cursors.get_mut(name)
             {
                 cursor.is_by_token = is_by_token;
+                cursor.token.clone_from(&token);
             }
         }
     }

@@ -18,13 +18,15 @@ pub enum Exemption {
     Root,
     /// The setting `approvals.free_jobs`.
     FreeJob,
+    /// It changes only paths that `approvals.free_paths` or a permit with `free: true` has.
+    FreePaths,
 }
 
 impl Exemption {
     pub fn read(headers: &BTreeMap<String, String>) -> Option<Exemption> {
         let text = headers.get(EXEMPT)?;
         let permit = text.strip_prefix("permit ").and_then(|id| id.parse().ok());
-        let mut others = [Exemption::Root, Exemption::FreeJob].into_iter();
+        let mut others = [Exemption::Root, Exemption::FreeJob, Exemption::FreePaths].into_iter();
         permit.map(Exemption::Permit).or(others.find(|it| it.to_string() == *text))
     }
 
@@ -40,6 +42,7 @@ impl fmt::Display for Exemption {
             Exemption::Permit(id) => write!(out, "permit {id}"),
             Exemption::Root => out.write_str("root on a node"),
             Exemption::FreeJob => out.write_str("approvals.free_jobs"),
+            Exemption::FreePaths => out.write_str("its paths are exempt"),
         }
     }
 }

@@ -5,5 +5,6 @@ pub mod credential_expiry;
 pub mod permit_index;
 pub mod permits;
 pub mod second_factor;
+pub mod teams;
 pub mod user_changes;
 pub mod user_name_reuse;

@@ -161,7 +161,12 @@ impl State {
         numbers.sort_unstable();
         numbers.dedup();
         let held = numbers.into_iter().map(|id| (id, &issued[id]));
-        held.filter(move |(_, one)| one.is_valid(now) && !self.is_permit_suspended(one))
+        let team = self.service_team(user);
+        held.filter(move |(_, one)| {
+            one.is_valid(now)
+                && !self.is_permit_suspended(one)
+                && team.is_none_or(|team| self.team_contains(team, one, now))
+        })
     }
 
     /// The permit that allows a call. Unlimited permits are preferred, to save the uses of limited

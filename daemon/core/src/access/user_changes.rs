@@ -28,7 +28,7 @@ fn only_adds_groups(before: &ConfigTree, after: &ConfigTree, user: &str) -> bool
 impl State {
     /// The groups that a user lacks only because the LDAP directory does not show a mapped group.
     /// A locked user has none.
-    fn suspended_groups(&self, user: &str) -> impl Iterator<Item = &str> {
+    pub(super) fn suspended_groups(&self, user: &str) -> impl Iterator<Item = &str> {
         let entry = self.config.get_by_segments(&["users", user]);
         let entry = entry.filter(|it| {
             self.feature_level >= LIFECYCLE && it.leaf_child_value("locked").is_none()

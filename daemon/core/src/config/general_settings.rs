@@ -47,7 +47,7 @@ pub struct Setting {
 }
 
 /// Every setting.
-pub const SETTINGS: [Setting; 19] = [
+pub const SETTINGS: [Setting; 20] = [
     Setting {
         section: "approvals",
         key: "free_jobs",
@@ -89,6 +89,13 @@ pub const SETTINGS: [Setting; 19] = [
         kind: SettingType::Int(0, 3600),
         default: "0",
         about: "Seconds between the master's probes of all devices, for the metrics; 0: no probes",
+    },
+    Setting {
+        section: "feeds",
+        key: "team_hosts",
+        kind: SettingType::Names,
+        default: "[]",
+        about: "The hosts to which teams' feeds may post, each with its port unless that is 443",
     },
     Setting {
         section: "firmware",

@@ -9,7 +9,7 @@ use super::schema_check::{self, Secrets};
 use super::schema_index::{affected_schemas, overlapping_schemas};
 use super::sections;
 use super::tree::{ConfigTree, TreeNode};
-use crate::feature_level::{API_TOKENS, OWN_MARKS, OWN_SCHEMAS, SITE_SAFETY};
+use crate::feature_level::{API_TOKENS, OWN_MARKS, OWN_SCHEMAS, OWNERS, SITE_SAFETY};
 use crate::replicated_state::UserPasswordCredential;
 use imbl::OrdMap;
 use serde_json::Value;
@@ -147,7 +147,10 @@ fn check_users(tree: &ConfigTree, level: u32) -> Result<(), Violation> {
         if let Some(other) = ids.insert(id, name.clone()) {
             return Err(violation(&at, format!("the user id {id} belongs to {other}")));
         }
-        check_user(&at, &node, &groups)?;
+        match node.string_field("team").filter(|_| level >= OWNERS) {
+            Some(team) => check_service_user(&at, &node, groups.contains_key(team))?,
+            None => check_user(&at, &node, &groups)?,
+        }
     }
     Ok(())
 }
@@ -163,6 +166,20 @@ fn validated_account_id(
     match entry.leaf_child_value("id").and_then(Value::as_i64) {
         Some(id) if (0..=i64::from(u32::MAX - 1)).contains(&id) => Ok(id),
         _ => Err(violation(at, "`id` must be an integer from 0 to 4294967294")),
+    }
+}
+
+fn check_service_user(at: &ConfigPath, user: &TreeNode, has_team: bool) -> Result<(), Violation> {
+    if !has_team {
+        return Err(violation(&at.child("team"), "there is no such group"));
+    }
+    let is_allowed = |name: &str| ["id", "team", "login_enabled"].contains(&name);
+    match user.children().find(|(name, _)| !is_allowed(name)) {
+        Some((name, _)) => Err(violation(
+            &at.child(name),
+            "a service user has only API tokens: no group, key or password",
+        )),
+        None => Ok(()),
     }
 }
 

@@ -144,6 +144,8 @@ pub struct Param {
     pub allowed: AllowedValues,
     /// Whether the job sees a null. It then resets a field that it keeps if it is not given.
     pub is_resettable: bool,
+    /// Whether a bare word of the command line stands for it, although it is optional.
+    pub is_bare: bool,
     /// Whether the field of the job's struct can hold a value. A plug-in's job has no struct.
     pub fits_field: Option<fn(&Value) -> bool>,
 }
@@ -174,6 +176,7 @@ impl Param {
             strings,
             allowed,
             is_resettable: false,
+            is_bare: false,
             fits_field: None,
         }
     }
@@ -207,8 +210,16 @@ impl Param {
         Param { is_resettable: true, ..self }
     }
 
+    #[must_use]
+    pub const fn bare(self) -> Param {
+        Param { is_bare: true, ..self }
+    }
+
     fn json_schema(&self) -> Value {
         let mut schema = self.kind.json_schema();
+        if self.is_bare {
+            schema["x-bare"] = json!(true);
+        }
         schema["description"] = json!(self.about);
         if self.secrecy != Redaction::Open {
             schema["writeOnly"] = json!(true);

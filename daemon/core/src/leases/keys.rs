@@ -85,7 +85,7 @@ impl Draft {
         let (user, is_small) = (key.user.clone(), key.bytes < SMALL_LOCK_VALUE_BYTES);
         self.put(name, Some(key));
         for (whose, usage, limit) in [
-            ("your", self.leases.usage_of(&user), LOCK_BYTES_MAX.0),
+            ("your", self.usage_of(&user), LOCK_BYTES_MAX.0),
             ("all", self.leases.total, LOCK_BYTES_MAX.1),
         ] {
             if grows && usage.bytes > limit + if is_small { limit / 4 } else { 0 } {

@@ -150,12 +150,23 @@ pub struct Draft {
     /// The counter after this entry, if it changes anything.
     index: u64,
     time: Time,
+    /// The service users of the caller's team, if it is one of them. They have one quota.
+    peers: Vec<Arc<str>>,
 }
 
 impl Draft {
     fn of(state: &State) -> Draft {
         let (leases, time) = (state.leases.clone(), state.wall);
-        Draft { index: leases.index() + 1, leases, records: Vec::new(), time }
+        Draft { index: leases.index() + 1, leases, records: Vec::new(), time, peers: Vec::new() }
+    }
+
+    fn usage_of(&self, user: &str) -> Usage {
+        let others = self.peers.iter().map(|it| &**it).filter(|it| *it != user);
+        let all = others.chain([user]).filter_map(|it| self.leases.by_user.get(it));
+        all.fold(Usage::default(), |sum, it| Usage {
+            sessions: sum.sessions + it.sessions,
+            bytes: sum.bytes + it.bytes,
+        })
     }
 
     fn count(&mut self, user: &Arc<str>, change: impl Fn(&mut Usage)) {
@@ -206,10 +217,6 @@ impl Leases {
         }
         self.keys.diff(&newer.keys).map(name).chain(self.delays.diff(&newer.delays).map(name))
     }
-
-    fn usage_of(&self, user: &str) -> Usage {
-        self.by_user.get(user).copied().unwrap_or_default()
-    }
 }
 
 impl State {
@@ -217,6 +224,10 @@ impl State {
     pub fn draft_lease(&self, proposal: &LeaseProposal, now: Now) -> (Draft, LeaseResult) {
         let LeaseProposal { user, address, step } = proposal;
         let mut draft = Draft::of(self);
+        if let Some(team) = self.service_team(user) {
+            let users = self.leases.by_user.keys().filter(|it| self.service_team(it) == Some(team));
+            draft.peers = users.cloned().collect();
+        }
         let access = self.lease_access(user, now);
         let new = |terms: &Terms| Session {
             terms: terms.clone(),

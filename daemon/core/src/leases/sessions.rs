@@ -69,7 +69,7 @@ impl Draft {
             return Err(Cause::Invalid.because("a session has this id already"));
         }
         for (who, usage, limit) in [
-            ("you have", self.leases.usage_of(access.user), SESSIONS_MAX.0),
+            ("you have", self.usage_of(access.user), SESSIONS_MAX.0),
             ("the cluster has", self.leases.total, SESSIONS_MAX.1),
         ] {
             if usage.sessions >= limit {
