@@ -61,6 +61,8 @@ fn rights(job: &Declaration) -> String {
     }
     let mut holders = Vec::from_iter(job.groups.iter().map(|group| format!("`{group}`")));
     holders.extend(job.self_param.map(|_| "users for themselves".to_owned()));
+    let is_owners = tiebeam_jobs::shared::owners::is_owners_job(job);
+    holders.extend(is_owners.then(|| "a team's owners".to_owned()));
     holders.extend(job.scope.map(|_| "holders of a permit".to_owned()));
     holders.join(", ")
 }

@@ -2,6 +2,7 @@
 
 use crate::framework::definition::Job;
 use crate::framework::error::JobError;
+use crate::shared::owners::is_owners_job;
 use crate::shared::plugin_job_definitions;
 use tiebeam_core::job::declaration::{Caller, Declaration, Params};
 use tiebeam_core::raft_proposal::RequiredJobRights;
@@ -323,13 +324,16 @@ pub fn rights_with_permit_scope(
             caller,
             params,
         )),
+        None if is_owners_job(declaration) => {
+            Some(crate::shared::owners::covering_permits(declaration.name, state, caller, params))
+        }
         None => scope.map(|scope| scope(state, caller, params)),
     };
     // `scope` lists what the job touches, and the caller's permits (grants for specific devices or
     // config paths) that cover it. Omit it from a configuration job if there is no such permit.
     // That is the common case, and the omission keeps the job's raft log entry small.
     let is_for_paths = ["configuration", "cluster", "templates"].contains(&declaration.group);
-    let is_optional = is_for_paths || declaration.plugin.is_some();
+    let is_optional = is_for_paths || declaration.plugin.is_some() || is_owners_job(declaration);
     let scope = scope.filter(|it| !it.permits.is_empty() || !is_optional).map(Box::new);
     RequiredJobRights { scope, ..declared_rights(declaration, params) }
 }

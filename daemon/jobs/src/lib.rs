@@ -40,6 +40,7 @@ pub use configuration::config_promote::resolve as resolve_promotion;
 pub use configuration::locks;
 use configuration::waiting_changes::may_see as may_know_of_change;
 pub use database::backup_schedule_jobs::backup_schedules;
+pub(crate) use definition::paths_of_definition;
 use definition::team::obstacles as obstacles_to_definition;
 pub use devices::failed_selector;
 pub use feeds::feed_config as feed;

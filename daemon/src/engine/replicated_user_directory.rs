@@ -39,9 +39,10 @@ fn certificate_user(certificate: &ClientCertificate, cluster_id: &str) -> Option
     }
 }
 
-/// Only its source can say who a user from LDAP or OIDC is.
-fn is_external(state: &State, name: &str) -> bool {
+/// Only its source can say who a user from LDAP or OIDC is, and a service user has only API tokens.
+fn has_own_logins(state: &State, name: &str) -> bool {
     state.config.get_by_segments(&["users", name, "source"]).is_some()
+        || state.service_team(name).is_some()
 }
 
 fn load_account(state: &State, name: &str) -> Option<LoginAccount> {
@@ -62,7 +63,7 @@ fn load_account(state: &State, name: &str) -> Option<LoginAccount> {
 }
 
 fn local_account_by_uid(state: &State, userid: u32) -> Option<LoginAccount> {
-    let local = state.config.children(&["users"]).filter(|(name, _)| !is_external(state, name));
+    let local = state.config.children(&["users"]).filter(|(name, _)| !has_own_logins(state, name));
     let mut accounts = local.filter_map(|(name, _)| load_account(state, name));
     accounts.find(|account| account.userid == Some(userid))
 }
@@ -81,7 +82,7 @@ impl UserAccountLookup for ReplicatedUserDirectory {
         // the connection was opened.
         let state = self.applied.state();
         let user = certificate_user(certificate, &self.cluster_id)?;
-        (accepts_client_cert(&state, &certificate.issuers) && !is_external(&state, &user))
+        (accepts_client_cert(&state, &certificate.issuers) && !has_own_logins(&state, &user))
             .then_some(user)
     }
 

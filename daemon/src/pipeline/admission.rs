@@ -24,7 +24,7 @@ use tiebeam_history::cause::Cause;
 use tiebeam_jobs::framework::environment::ChildJobOptions;
 use tiebeam_jobs::schedules::due_runs::DueScheduledRun;
 use tiebeam_jobs::shared::second_factor::needs_fresh_code;
-use tiebeam_jobs::shared::{approvals, authority};
+use tiebeam_jobs::shared::{approvals, authority, owners};
 use tiebeam_proto::json::integers_fit_i64;
 use tiebeam_proto::record::{JobRecord, RequestFacts};
 use tiebeam_proto::{ErrorCode, RpcError, canonical, request_headers};
@@ -68,6 +68,12 @@ pub(super) fn admit(
     match origin {
         Origin::Client(context) => {
             check_api_token(engine, context, &call)?;
+            owners::check_service_call(
+                &state,
+                &call.user,
+                job.name,
+                call.kwargs.not_before.is_some(),
+            )?;
             check_fresh_code(engine, &state, context, &mut call)?;
             approval::check(engine, context, &mut call)?;
             approval::check_not_frozen(engine, &state, &call)?;

@@ -3,10 +3,11 @@
 use super::frozen_layers;
 use crate::framework::error::{invalid_param, list_some};
 use crate::framework::params::{Strings, params, with_kept_fields};
-use crate::shared::approvals;
 use crate::shared::wildcards;
+use crate::shared::{approvals, owners};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
+use tiebeam_core::access::permits::Permit;
 use tiebeam_core::access::user_name_reuse::account_creation_revision;
 use tiebeam_core::config::path::path;
 use tiebeam_core::config::schema_index::overlapping_schemas;
@@ -20,6 +21,7 @@ use tiebeam_proto::time::Time;
 use tiebeam_proto::{ErrorCode, RpcError};
 
 const FREEZES_MAX: usize = 100;
+const TEAM_FREEZES_MAX: usize = 10;
 /// The most paths, jobs and overrides of one freeze, each.
 const ITEMS_MAX: usize = 64;
 const DAY_S: i64 = 86_400;
@@ -142,7 +144,9 @@ fn later(time: Time, seconds: i64) -> Time {
 }
 
 fn find(state: &State, name: &str) -> Result<Freeze, RpcError> {
-    let names = state.config.children(&[SECTION]).map(|(name, _)| &**name);
+    // Everybody may ask, and a team's freezes are its own.
+    let all = state.config.children(&[SECTION]).filter(|it| it.1.string_field("team").is_none());
+    let names = all.map(|(name, _)| &**name);
     let freeze = state.config.parse(&[SECTION, name]);
     freeze.ok_or_else(|| RpcError::no_such("name", "freeze", name, names))
 }
@@ -256,30 +260,41 @@ fn new_freeze(state: &State, now: Time, given: &Params) -> Result<Freeze, RpcErr
         jobs,
         group: args.group.map(str::to_owned),
         overrides,
+        team: None,
     })
 }
 
 async fn add(run: Run) -> Result<Value, JobError> {
     let (state, now) = (run.state(), run.clock().now());
     let AddArgs { name, paths, only, .. } = AddArgs::read(run.params());
+    let permit =
+        owners::acting_permits(&run, ADD.declaration.name).and_then(|it| it.into_iter().next());
+    let is_extension = paths.is_empty() && AddArgs::read(run.params()).jobs.is_empty();
+    let kept = find(&state, name).ok().filter(|_| is_extension).and_then(|old| old.team);
+    let team = permit.as_ref().and_then(Permit::group).map(str::to_owned).or(kept);
     let mut freeze = Freeze {
+        team: team.clone(),
         by: run.caller().to_owned(),
         reason: run.reason.as_deref().unwrap_or_default().to_owned(),
         ..new_freeze(&state, now, run.params())?
     };
     refuse_unknown_paths(&run, &freeze)?;
     if !paths.is_empty() && !only {
-        frozen_layers::add_siblings(&run, &mut freeze.paths, ITEMS_MAX).await;
+        frozen_layers::add_siblings(&run, &mut freeze.paths, ITEMS_MAX, permit.as_ref()).await;
     }
     run.depend_on(&path(&[SECTION]));
     for (other, old) in state.config.parse_children::<Freeze>(&[SECTION]) {
-        if old.until <= now && other != name {
+        if old.until <= now && other != name && (team.is_none() || old.team == team) {
             run.remove_config(&path(&[SECTION, &other]))?;
         }
     }
     run.set_config(&path(&[SECTION, name]), json!(freeze))?;
-    if run.config().children(&[SECTION]).count() > FREEZES_MAX {
-        return Err(JobError::Failed(format!("there are {FREEZES_MAX} freezes: remove one first")));
+    let most = if team.is_some() { TEAM_FREEZES_MAX } else { FREEZES_MAX };
+    let config = run.config();
+    if config.children(&[SECTION]).filter(|it| it.1.string_field("team") == team.as_deref()).count()
+        > most
+    {
+        return Err(JobError::Failed(format!("there are {most} freezes: remove one first")));
     }
     warn_of_planned_work(&run, &state, &freeze);
     Ok(json!({"name": name, "from": freeze.from, "until": freeze.until, "paths": freeze.paths}))
@@ -312,7 +327,9 @@ fn refuse_unknown_paths(run: &Run, freeze: &Freeze) -> Result<(), JobError> {
 
 fn warn_of_planned_work(run: &Run, state: &State, freeze: &Freeze) {
     let deferred = state.deferred.iter().map(|job| &state.jobs[job]);
-    let deferred = deferred.filter(|job| freeze.may_decline_deferred(state, job));
+    let viewer = run.caller_job_visibility();
+    let deferred = deferred
+        .filter(|job| viewer.can_see(&job.record) && freeze.may_decline_deferred(state, job));
     let deferred = Vec::from_iter(deferred.map(|job| &job.record.job));
     if !deferred.is_empty() {
         run.warn(format!(
@@ -324,7 +341,9 @@ fn warn_of_planned_work(run: &Run, state: &State, freeze: &Freeze) {
         Vec::from_iter(state.config.children(&[schedules::SECTION]).filter_map(|(name, entry)| {
             let job = &crate::find_available_job(state, entry.string_field("job")?)?.declaration;
             let params = serde_json::from_str(entry.string_field("params")?).ok()?;
-            let runs = !schedules::is_paused(&state.config, name);
+            let team = entry.as_map()?.get("team").and_then(|it| it.parse());
+            let runs = !schedules::is_paused(&state.config, name)
+                && (viewer.sees_all || viewer.is_member_of(team.as_ref()));
             (runs && freeze.may_concern(job.name, &job.required_locks(state, &params)))
                 .then_some(name)
         }));
@@ -346,6 +365,7 @@ fn freeze_to_override(
     let group = freeze.group.as_deref();
     if !state.can_cancel_any_job(caller.user)
         && !state.is_in_any_group(caller.user, group.as_slice())
+        && !owners::owned(state, caller).any(|(_, team, _)| freeze.team.as_deref() == Some(team))
     {
         let others = group.map(|group| format!(" and the group {group}")).unwrap_or_default();
         let text = format!("only administrators{others} may override the freeze {}", args.name);
@@ -391,7 +411,13 @@ fn list(run: &Run) -> Value {
     let sees_all = state.can_see_all_jobs(run.caller());
     let permits = state.valid_user_permits(run.caller(), run.caller_and_time().now);
     let own = Vec::from_iter(permits.flat_map(|(_, permit)| &permit.paths));
-    let rows = state.config.parse_children::<Freeze>(&[SECTION]).map(|(name, mut freeze)| {
+    let is_seen = |freeze: &Freeze| {
+        sees_all
+            || freeze.team.is_none()
+            || freeze.paths.iter().any(|at| own.iter().any(|it| overlap(it, at)))
+    };
+    let freezes = state.config.parse_children::<Freeze>(&[SECTION]).filter(|it| is_seen(&it.1));
+    let rows = freezes.map(|(name, mut freeze)| {
         freeze.paths.retain(|frozen| sees_all || own.iter().any(|it| overlap(it, frozen)));
         let overrides = freeze.overrides.iter().filter(|it| now < it.until);
         let overrides =
@@ -401,6 +427,9 @@ fn list(run: &Run) -> Value {
             "until": freeze.until, "active": freeze.is_active(now), "jobs": freeze.jobs,
             "group": freeze.group, "overrides": Vec::from_iter(overrides),
         });
+        if let Some(team) = freeze.team {
+            row["team"] = team.into();
+        }
         if sees_all || !freeze.paths.is_empty() {
             row["paths"] = json!(freeze.paths);
         }

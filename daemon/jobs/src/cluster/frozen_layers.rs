@@ -4,6 +4,7 @@
 use crate::Run;
 use crate::framework::error::list_some;
 use std::collections::BTreeSet;
+use tiebeam_core::access::permits::Permit;
 use tiebeam_core::config::path::{path, without_descendants};
 use tiebeam_core::{ConfigPath, schedules, templates};
 
@@ -50,8 +51,14 @@ fn siblings(frozen: &[ConfigPath], readers: &BTreeSet<Vec<String>>) -> [BTreeSet
     [without_descendants(&near), without_descendants(&far)]
 }
 
-/// Adds the siblings to `paths`, up to `count_max` in all, and tells the caller.
-pub(super) async fn add_siblings(run: &Run, paths: &mut Vec<String>, count_max: usize) {
+/// Adds the siblings to `paths`, up to `count_max` in all, and tells the caller. An owner's
+/// freeze stays within its `permit`.
+pub(super) async fn add_siblings(
+    run: &Run,
+    paths: &mut Vec<String>,
+    count_max: usize,
+    permit: Option<&Permit>,
+) {
     let state = run.state();
     if state.feature_level < tiebeam_core::feature_level::FROZEN_LAYERS
         || is_run_of_older_schedule(run)
@@ -64,7 +71,10 @@ pub(super) async fn add_siblings(run: &Run, paths: &mut Vec<String>, count_max: 
     readers.extend(survey.servers.iter().map(|it| it.watcher.paths.clone()));
     let frozen = paths.iter().map(|it| ConfigPath::from_unchecked(it));
     let frozen = Vec::from_iter(frozen.filter(|it| it.section() == "app"));
-    let [near, far] = siblings(&frozen, &readers);
+    let [near, far] = siblings(&frozen, &readers).map(|mut paths| {
+        paths.retain(|at| permit.is_none_or(|it| it.covers_path(at.as_str())));
+        paths
+    });
     let mut added = Vec::from_iter(near);
     let mut open = added.split_off(added.len().min(count_max.saturating_sub(paths.len())));
     open.extend(far);

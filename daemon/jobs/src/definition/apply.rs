@@ -166,7 +166,12 @@ impl<'a> Apply<'a> {
     ) -> Vec<String> {
         let Some(stored) = self.exported.get(&section) else { return Vec::new() };
         let listed = BTreeSet::from_iter(listed);
-        let unlisted = stored.keys().filter(|name| !listed.contains(name));
+        // Only the definition that has made a service user prunes it.
+        let is_teams = |name: &str| section == Section::Users && stored[name].get("team").is_some();
+        let is_kept = |name: &String| {
+            listed.contains(name) || self.definition.name.is_none() && is_teams(name)
+        };
+        let unlisted = stored.keys().filter(|name| !is_kept(name));
         prune::select(self, section, unlisted.map(String::as_str))
     }
 

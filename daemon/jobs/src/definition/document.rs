@@ -101,7 +101,7 @@ impl Section {
         match self {
             Section::Users => &["password", "encode_passwd"],
             Section::Devices => &["unset"],
-            Section::Feeds => &["skip"],
+            Section::Feeds => &["skip", "team"],
             Section::Permits => &["ttl_s", "uses"],
             _ => &[],
         }

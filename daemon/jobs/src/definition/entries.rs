@@ -13,6 +13,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use tiebeam_core::config::tree::sealed_ciphertext;
 use tiebeam_core::job::call_validation::check_params;
+use tiebeam_core::schedules::REVOKED_TOKEN;
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_devices::config::{DeviceEntry, deserialize_fields};
 use tiebeam_devices::registry::stringify_scalars;
@@ -148,7 +149,7 @@ async fn set(apply: &Apply<'_>, entry: &Entry<'_>) -> Result<(), JobError> {
     let mut state = apply.staged();
     let stored = state.config.get(&at).map(|node| node.to_sealed_value());
     if stored.is_some() && apply.exported(entry).is_none() {
-        let why = "it is built in, or comes from a directory; leave it out of the definition";
+        let why = "it is built in, is a team's, or comes from a directory; leave it out";
         return Err(entry.failure(JobError::Declined(why.to_owned())));
     }
     if matches!(entry.section, Section::Groups | Section::Users | Section::Feeds) {
@@ -194,6 +195,15 @@ fn keep_operating_state(entry: &Entry<'_>, old: &Value, new: &mut Value) -> Resu
             keep(old, new, &[field]);
         }
     };
+    // A new id would be a new account.
+    let id = match entry.section {
+        Section::Users => Some("userid"),
+        Section::Groups => Some("groupid"),
+        _ => None,
+    };
+    if id.is_some_and(|field| entry.fields[field].is_null()) {
+        keep(old, new, &["id"]);
+    }
     match entry.section {
         Section::Users if old["id"] != new["id"] => {
             let why =
@@ -208,9 +218,10 @@ fn keep_operating_state(entry: &Entry<'_>, old: &Value, new: &mut Value) -> Resu
         Section::Schedules => {
             keep_unless_given(new, "paused");
             let mut unchanged = new.clone();
-            keep(old, &mut unchanged, &["user", "account", "paused"]);
+            keep(old, new, &[REVOKED_TOKEN]);
+            keep(old, &mut unchanged, &["user", "account", "team", "paused", REVOKED_TOKEN]);
             if unchanged == *old {
-                keep(old, new, &["user", "account"]);
+                keep(old, new, &["user", "account", "team"]);
             }
         }
         _ => {}

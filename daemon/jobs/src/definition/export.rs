@@ -4,6 +4,7 @@ use super::document::{CLUSTER_KEY, Section};
 use super::{devices, permits, secrets};
 use crate::feeds::feed_config::NotificationFormat;
 use crate::schedules::cron_pattern::UTC;
+use crate::shared::old_secrets::Redactor;
 use crate::{JobError, Run};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -28,6 +29,7 @@ pub(super) fn add_values(
     run: &Run,
     definition: &mut Value,
     paths: &BTreeSet<ConfigPath>,
+    redactor: Option<&Redactor>,
 ) -> Result<(), JobError> {
     let config = run.config();
     let mut nodes = Vec::new();
@@ -48,22 +50,24 @@ pub(super) fn add_values(
         return Err(JobError::caused(FailureCause::TooLarge, text));
     }
     for (at, node) in nodes {
-        definition[Section::Values.name()][at.as_str()] =
-            with_references(&at, node.to_sealed_value());
+        let mut value = with_references(&at, node.to_sealed_value());
+        redactor.inspect(|it| it.redact(&at, &mut value));
+        definition[Section::Values.name()][at.as_str()] = value;
     }
     Ok(())
 }
 
-/// All sections but `values`.
+/// All sections but `values`. What the teams manage is theirs to export.
 pub(super) fn cluster(state: &State) -> Value {
     let mut definition = json!({CLUSTER_KEY: state.cluster.name});
     for section in Section::all().filter(|it| ![Section::Permits, Section::Values].contains(it)) {
-        let entries = entries(&state.config, section);
+        let mut entries = entries(&state.config, section);
+        entries.retain(|name, _| section != Section::Users || state.service_team(name).is_none());
         if !entries.is_empty() {
             definition[section.name()] = Value::Object(entries);
         }
     }
-    let permits = permits::export(state);
+    let permits = permits::export(state, None);
     if !permits.is_empty() {
         definition[Section::Permits.name()] = Value::Array(permits);
     }
@@ -131,6 +135,7 @@ fn entry(section: Section, name: &str, at: &ConfigPath, stored: Value) -> Option
         Section::Groups if BUILT_IN_GROUPS.iter().any(|(it, _)| *it == name) => return None,
         Section::Groups => json!({"groupid": stored["id"]}),
         Section::Users if name == "root" || stored.get("source").is_some() => return None,
+        Section::Users if stored.get("team").is_some() => json!({"team": stored["team"]}),
         Section::Users => {
             let fields = json!({
                 "userid": stored["id"],
@@ -156,6 +161,7 @@ fn entry(section: Section, name: &str, at: &ConfigPath, stored: Value) -> Option
                 json!({"nodes": ["all"], "reads": [], "batch": 1, "auto": true, "strict": true});
             without_defaults(stored, &defaults)
         }
+        Section::Feeds if stored.get("team").is_some() => return None,
         Section::Feeds => feed(at, &stored),
         // Only the schedule of a database's backup has a colon in its name.
         Section::Schedules if name.contains(':') => return None,

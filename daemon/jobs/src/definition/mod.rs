@@ -14,12 +14,13 @@ mod permits;
 mod prune;
 mod secrets;
 pub(crate) mod team;
+mod team_export;
 mod values;
 
 use crate::configuration::config_schema_set::refuse_spelt_out_secret;
 use crate::framework::execution::review_changes;
 use crate::framework::params::{Strings, params};
-use crate::shared::config_path_permits::{any_permits, check_size_of_marks};
+use crate::shared::config_path_permits::{any_permits, check_size_of_marks, permitted_paths};
 use crate::shared::template_changes::preview::{Sight, failing_templates};
 use crate::{Job, JobError, Run};
 use apply::{Apply, Role};
@@ -27,6 +28,7 @@ use document::{Definition, Section};
 use serde_json::{Value, json};
 use tiebeam_core::access::permits::Permit;
 use tiebeam_core::config::path::path;
+use tiebeam_core::config::sections::DEFINITIONS;
 use tiebeam_core::feature_level::SITE_SAFETY;
 use tiebeam_core::job::declaration::{Declaration, Params, Redaction};
 use tiebeam_core::{ConfigPath, State};
@@ -56,13 +58,18 @@ pub(crate) static EXPORT: Job = Job {
         summary: "Describe the cluster as a definition",
         description: "Returns the settings, groups, users, schemas, values, credentials, programs, \
             profiles, advice, devices, templates, feeds, schedules and permits, without defaults \
-            and operating state. Each secret is `{$secret: PATH}`.",
+            and operating state. Each secret is `{$secret: PATH}`. A permit with \
+            cluster_diff exports its own values and schemas, and an owner's service users.",
         params: ExportArgs::PARAMS,
         precheck: |params| match ExportArgs::read(params).name {
             None => Ok(()),
             name => document::check_name(name).map(drop),
         },
-        scope: Some(|state, caller, _| any_permits("cluster_export", state, caller)),
+        scope: Some(|state, caller, _| {
+            let mut scope = any_permits("cluster_export", state, caller);
+            scope.permits.extend(any_permits("cluster_diff", state, caller).permits);
+            scope
+        }),
         since_level: SITE_SAFETY,
         ..Declaration::READ
     },
@@ -150,12 +157,38 @@ async fn cluster_export(run: Run) -> Result<Value, JobError> {
         path.ok_or_else(|| RpcError::invalid("paths", "give paths such as app/web"))
     };
     let paths = paths.map(|all| all.iter().map(parse).collect()).transpose()?;
-    let mut definition = export::cluster(&run.state());
-    export::add_values(&run, &mut definition, &paths.unwrap_or([path(&["app"])].into()))?;
+    let mut definition = match permitted_paths(&run, "cluster_export") {
+        Some(own) if own.is_empty() => team_export::definition(&run, name, paths)?,
+        _ => {
+            let mut definition = export::cluster(&run.state());
+            export::add_values(
+                &run,
+                &mut definition,
+                &paths.unwrap_or([path(&["app"])].into()),
+                None,
+            )?;
+            definition
+        }
+    };
     if let Some(name) = name {
         definition[document::NAME_KEY] = json!(name);
     }
     Ok(definition)
+}
+
+/// The paths that an apply may change, or `None` if it may change more than values and schemas.
+pub(crate) fn paths_of_definition(state: &State, params: &Params) -> Option<Vec<ConfigPath>> {
+    let definition = Definition::parse(state, params).ok()?;
+    let is_by_path = |it: &Section| matches!(it, Section::Values | Section::Schemas);
+    if !definition.sections.keys().all(is_by_path) || definition.prune && definition.name.is_none()
+    {
+        return None;
+    }
+    let name = definition.name.filter(|_| definition.prune).unwrap_or_default();
+    let schemas = state.config.children(&[DEFINITIONS, name, Section::Schemas.name()]);
+    let listed = definition.all_entries().map(|it| &it.name).chain(&definition.applied_paths);
+    let names = listed.map(String::as_str).chain(schemas.map(|(name, _)| &**name));
+    Some(names.map(ConfigPath::from_unchecked).collect())
 }
 
 /// The permit by which a holder runs the job. Another job may have taken the name since the call.
@@ -166,7 +199,7 @@ fn permit_of(run: &Run, job: &str) -> Result<Option<Permit>, JobError> {
     }
     let covering = team::covering_permits(job, &state, run.caller_and_time(), run.params()).permits;
     let usable = covering.iter().filter(|id| run.may_use_permit(**id));
-    let widest = usable.map(|id| &state.permits.issued[id]).max_by_key(|it| team::shows_all(it));
+    let widest = usable.map(|id| &state.permits.issued[id]).max_by_key(|it| it.compares_clusters());
     let why = || JobError::Declined("no permit of yours covers this definition any more".into());
     widest.cloned().map(Some).ok_or_else(why)
 }
@@ -187,7 +220,7 @@ async fn cluster_diff(run: Run) -> Result<Value, JobError> {
     let permit = permit_of(&run, "cluster_diff")?;
     let (role, owner) = match &permit {
         None => (Role::Administrator, run.caller()),
-        Some(permit) if !team::shows_all(permit) => (Role::Team, run.caller()),
+        Some(permit) if !permit.compares_clusters() => (Role::Team, run.caller()),
         // Schedules and permits are checked against their owner's rights, which a holder lacks.
         Some(Permit { by, .. }) if state.may_issue_permits(by) => (Role::Administrator, &**by),
         Some(_) => (Role::Administrator, "root"),

@@ -1,6 +1,6 @@
 //! Issues and revokes the permits of a definition.
 
-use super::apply::Apply;
+use super::apply::{Apply, Role};
 use super::document::{Definition, Section, problem};
 use super::{ownership, prune};
 use crate::JobError;
@@ -15,12 +15,15 @@ use tiebeam_core::job::call_validation::check_params;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_proto::RpcError;
 
-pub(super) fn export(state: &State) -> Vec<Value> {
-    entries(state).into_values().collect()
+/// Those of a team's service users, or all others.
+pub(super) fn export(state: &State, team: Option<&str>) -> Vec<Value> {
+    let is_wanted = |it: &Value| it["to"].as_str().and_then(|to| state.service_team(to)) == team;
+    entries(state).into_values().filter(is_wanted).collect()
 }
 
 pub(super) fn holders(state: &State) -> BTreeSet<String> {
-    lasting(state).map(|(_, permit)| permit.to.clone()).collect()
+    let holders = lasting(state).map(|(_, permit)| permit.to.clone());
+    holders.filter(|to| state.service_team(to).is_none()).collect()
 }
 
 /// The name under which a definition owns the permit with this text.
@@ -55,12 +58,17 @@ pub(super) struct Applied {
 /// The ids of the permits to revoke. `listed` has the names of those that stay.
 fn pruned(apply: &Apply<'_>, state: &State, listed: &BTreeSet<String>) -> Vec<u64> {
     let mut ids = BTreeMap::<String, Vec<u64>>::new();
-    for (id, permit) in lasting(state) {
+    let is_named = apply.definition.name.is_some();
+    let is_prunable = |permit: &Permit| match state.service_team(&permit.to) {
+        Some(_) => is_named,
+        None => matches!(apply.role, Role::Administrator),
+    };
+    for (id, permit) in lasting(state).filter(|it| is_prunable(it.1)) {
         ids.entry(owned_name(&entry(permit).0)).or_default().push(*id);
     }
     let unlisted = ids.keys().filter(|name| !listed.contains(*name)).map(String::as_str);
     // A named definition owns one permit of each kind. An equal one was issued by hand.
-    let count = if apply.definition.name.is_some() { 1 } else { usize::MAX };
+    let count = if is_named { 1 } else { usize::MAX };
     let names = prune::select(apply, Section::Permits, unlisted);
     let sorted = BTreeSet::from_iter(names.iter().flat_map(|name| ids[name].iter().take(count)));
     sorted.into_iter().copied().collect()

@@ -1,5 +1,5 @@
-//! A definition within a permit: values and schemas below the permit's paths, under a name that no
-//! administrator uses.
+//! A definition within a permit: values and schemas below the permit's paths, and an owner's
+//! service users with their permits, under a name that no administrator uses.
 //!
 //! `definitions/NAME/team` marks such a name. It lists the schemas that the team has made, each
 //! with a hash of its rules, so that a mark which somebody adds does not take one away.
@@ -7,13 +7,16 @@
 use super::document::{Definition, Section};
 use super::ownership::short_hash;
 use crate::shared::config_path_permits::{paths_of_permit, permits_where};
+use crate::shared::owners;
 use crate::shared::secret_marks::{
     self, Removal, keeps_marks, mark_against_rule, opens_secret, rules, stored_at, with_marks,
 };
 use crate::{JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use tiebeam_core::access::credential_expiry::Now;
 use tiebeam_core::access::permits::Permit;
+use tiebeam_core::access::teams::OWNER;
 use tiebeam_core::config::sections::DEFINITIONS;
 use tiebeam_core::device_action_state::PermitsCoveringJob;
 use tiebeam_core::job::declaration::{Caller, Params};
@@ -21,15 +24,17 @@ use tiebeam_core::{ConfigPath, ConfigTree, State};
 
 pub(super) const KEY: &str = "team";
 const SECTIONS: [Section; 2] = [Section::Values, Section::Schemas];
+const OWNERS_SECTIONS: [Section; 2] = [Section::Users, Section::Permits];
 /// Each name takes room that no `bytes_max` counts.
 const NAMES_MAX: usize = 100;
 
-/// Whether this is a permit to compare whole clusters, and not that of a team.
-pub(super) fn shows_all(permit: &Permit) -> bool {
-    permit.paths.iter().any(|path| path == "app") && !permit.allows("cluster_apply")
-}
-
-fn is_teams_name(config: &ConfigTree, name: &str, paths: &BTreeSet<ConfigPath>) -> bool {
+pub(super) fn is_teams_name(state: &State, name: &str, permit: &Permit) -> bool {
+    let (config, paths) = (&state.config, &BTreeSet::from_iter(paths_of_permit(permit)));
+    let prefix = state.team_of_permit(permit).map(|team| format!("{team}."));
+    let has_only_services = |section: Section| {
+        let mut entries = config.children(&[DEFINITIONS, name, section.name()]);
+        entries.all(|(user, _)| prefix.as_ref().is_some_and(|it| user.starts_with(it)))
+    };
     let owns_only_within = |section: Section| {
         let segments = [DEFINITIONS, name, section.name()];
         let mut entries = config.children(&segments);
@@ -37,6 +42,7 @@ fn is_teams_name(config: &ConfigTree, name: &str, paths: &BTreeSet<ConfigPath>) 
     };
     config.get_by_segments(&[DEFINITIONS, name, KEY]).is_some()
         && SECTIONS.into_iter().all(owns_only_within)
+        && OWNERS_SECTIONS.into_iter().all(has_only_services)
 }
 
 /// Why the permit does not cover this call of `job`.
@@ -46,7 +52,7 @@ pub(crate) fn obstacles(state: &State, permit: &Permit, job: &str, params: &Para
     if job == "cluster_diff" && params.contains_key("secrets") {
         found.push("a diff takes no `secrets`".to_owned());
     }
-    if shows_all(permit) {
+    if permit.compares_clusters() {
         return found;
     }
     let definition = match Definition::parse(state, params) {
@@ -55,7 +61,7 @@ pub(crate) fn obstacles(state: &State, permit: &Permit, job: &str, params: &Para
     };
     let paths = BTreeSet::from_iter(paths_of_permit(permit));
     let names = || state.config.children(&[DEFINITIONS]).map(|(name, _)| name);
-    let is_own = |name: &str| is_teams_name(&state.config, name, &paths);
+    let is_own = |name: &str| is_teams_name(state, name, permit);
     match definition.name {
         None => found.push("it needs a `name`".to_owned()),
         // The sections of somebody else's name are not for this caller to learn.
@@ -67,8 +73,21 @@ pub(crate) fn obstacles(state: &State, permit: &Permit, job: &str, params: &Para
         }
         Some(_) => {}
     }
-    let others = definition.sections.keys().filter(|section| !SECTIONS.contains(section));
+    // The check of a merge request compares service users too.
+    let team = state.team_of_permit(permit).filter(|team| {
+        permit.allows(OWNER)
+            || job == "cluster_diff"
+                && owners::share_of(state, team, Now::from_cluster_time(state.clock_us)).is_some()
+    });
+    let is_allowed =
+        |it: &Section| SECTIONS.contains(it) || team.is_some() && OWNERS_SECTIONS.contains(it);
+    let others = definition.sections.keys().filter(|section| !is_allowed(section));
     found.extend(others.map(|it| format!("only an administrator applies `{}`", it.name())));
+    for entry in OWNERS_SECTIONS.into_iter().flat_map(|section| definition.entries(section)) {
+        let call = (entry.section.job().declaration.name, &entry.params(entry.fields.clone()));
+        let obstacle = team.and_then(|team| owners::obstacle(state, (team, permit), call));
+        found.extend(obstacle.map(|why| format!("{}: {why}", entry.label())));
+    }
     let entries = SECTIONS.into_iter().flat_map(|section| definition.entries(section));
     let outside = entries.filter(|it| !ConfigPath::from_unchecked(&it.name).is_within(&paths));
     found.extend(
@@ -91,7 +110,7 @@ fn schema_entry(config: &ConfigTree, path: &str) -> Value {
     json!(format!("{} {path}", short_hash(&rules(stored.as_ref()))))
 }
 
-fn has_made(config: &ConfigTree, name: &str, path: &str) -> bool {
+pub(super) fn has_made(config: &ConfigTree, name: &str, path: &str) -> bool {
     let made = config.get_by_segments(&[DEFINITIONS, name, KEY]).map(|it| it.to_redacted_value());
     made.as_ref()
         .and_then(Value::as_array)

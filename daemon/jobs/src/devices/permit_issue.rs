@@ -10,19 +10,24 @@ use crate::shared::{plugin_permits, wildcards};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::access::permits::Permit;
+use tiebeam_core::access::teams::OWNER;
+use tiebeam_core::access::user_name_reuse::team_id;
 use tiebeam_core::job::declaration::{Caller, Declaration, Params};
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_core::{ConfigPath, State, feature_level, leases};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::selector;
-use tiebeam_proto::RpcError;
 use tiebeam_proto::limits::PERMITS_BYTES_MAX;
 use tiebeam_proto::time::Time;
+use tiebeam_proto::{ErrorCode, RpcError};
 
 /// Maximum number of valid permits. The number is limited because the authorization of each device
 /// job scans all permits.
 const PERMITS_MAX: usize = 1000;
+/// For the service users of one team.
+const SERVICE_PERMITS_MAX: usize = 200;
+const SERVICE_PATHS_MAX: usize = 64;
 /// Maximum lifetime of a permit in seconds, which is ten years.
 const TTL_S_MAX: i64 = 315_360_000;
 
@@ -43,7 +48,8 @@ params! { struct Args<'a> {
     ttl_s: Option<u64> = optional(Int).with_range(1, TTL_S_MAX);
     /// how many devices the holder may run actions on (default: no limit)
     uses: Option<u64> = optional(Int).with_range(1, 1_000_000);
-    /// the size to which the holder may grow all `paths` together (default: no limit)
+    /// the size to which the holder may grow all `paths` together (default: no limit, and 4 MiB
+    /// with owner)
     bytes_max: Option<u64> = optional(Int).with_minimum(1);
     /// the calls that it covers need no approval (default: false)
     free: bool = optional(Bool);
@@ -79,7 +85,8 @@ const MAY_HELP: &str = "for devices: device_status, device_reboot[/maintenance o
     device_power[/TO], device_run[/PROGRAM], firmware_update; for paths: config_get, config_set, \
     config_merge, config_delete, config_log, config_diff, config_blame, config_undo, \
     config_schema_set/secrets, template_servers, cluster_diff, cluster_apply, or team for all but \
-    config_diff; for the path app: cluster_export; or the jobs of plug-ins";
+    config_diff; for a group's paths: owner; for the path app: cluster_export; or the jobs \
+    of plug-ins";
 
 /// What `team` stands for. It is written out, so that a later release adds nothing to a permit.
 const TEAM: [&str; 11] = [
@@ -133,13 +140,23 @@ fn parse_path_permit(state: &State, params: &Params, permit: Permit) -> Result<P
         return Err(RpcError::invalid(name, "a permit for `paths` does not have it"));
     }
     let jobs =
-        [&config_path_permits::JOBS[..], &TEAM_JOBS, &DEFINITION_JOBS, &[leases::RIGHT]].concat();
+        [&config_path_permits::JOBS[..], &TEAM_JOBS, &DEFINITION_JOBS, &[leases::RIGHT, OWNER]]
+            .concat();
     if permit.may.is_empty() || !permit.may.iter().all(|may| jobs.contains(&may.as_str())) {
         return Err(RpcError::invalid("may", format!("give some of {}", jobs.join(", "))));
     }
-    if permit.allows(leases::RIGHT) && state.feature_level < feature_level::LEASES {
+    let since = [(leases::RIGHT, feature_level::LEASES), (OWNER, feature_level::OWNERS)];
+    if since.into_iter().any(|(may, level)| permit.allows(may) && state.feature_level < level) {
         return Err(RpcError::not_in_this_version("may"));
     }
+    if permit.allows(OWNER) && permit.group().and_then(|it| team_id(&state.config, it)).is_none() {
+        return Err(RpcError::invalid(
+            "to",
+            "`owner` is for a group that is not built in: give group:NAME",
+        ));
+    }
+    let bytes_max =
+        permit.bytes_max.or(permit.allows(OWNER).then_some(config_path_permits::SHARE_BYTES));
     let reveal = args.reveal;
     if reveal && !permit.allows("config_get") {
         return Err(RpcError::invalid("reveal", "it needs config_get in `may`"));
@@ -157,10 +174,25 @@ fn parse_path_permit(state: &State, params: &Params, permit: Permit) -> Result<P
         let why = "cluster_export shows the whole definition, so give `paths: [app]`";
         return Err(RpcError::invalid("paths", why));
     }
-    Ok(Permit { devices: Vec::new(), paths, reveal, ..permit })
+    Ok(Permit { devices: Vec::new(), paths, reveal, bytes_max, ..permit })
 }
 
 fn parse_permit(state: &State, caller: Caller<'_>, params: &Params) -> Result<Permit, RpcError> {
+    let permit = parse_fields(state, caller, params)?;
+    let Some(team) = state.service_team(&permit.to) else { return Ok(permit) };
+    if !state.team_contains(team, &permit, caller.now) {
+        let text = format!("one permit of the team {team} must contain that of its service user");
+        return Err(RpcError::new(ErrorCode::Forbidden, text).field("may").hint(
+            "give paths, jobs and --reveal that the team has, and neither owner nor --free",
+        ));
+    }
+    match permit.paths.len() {
+        ..=SERVICE_PATHS_MAX => Ok(permit),
+        _ => Err(RpcError::invalid("paths", format!("give at most {SERVICE_PATHS_MAX}"))),
+    }
+}
+
+fn parse_fields(state: &State, caller: Caller<'_>, params: &Params) -> Result<Permit, RpcError> {
     let args = Args::read(params);
     let permit = Permit {
         to: args.to.to_owned(),
@@ -232,11 +264,20 @@ fn permit_memory_bytes(permit: &Permit) -> usize {
 async fn permit_issue(run: Run) -> Result<Value, JobError> {
     let state = run.state();
     let caller = run.caller_and_time();
-    let valid = || state.permits.issued.values().filter(|one| one.is_valid(caller.now));
-    if valid().count() >= PERMITS_MAX {
-        return Err(JobError::Declined(format!("there are {PERMITS_MAX} permits; revoke some")));
-    }
     let mut permit = parse_permit(&state, caller, run.params())?;
+    // Each team has its own count, so that none can use up the cluster's.
+    let team = state.service_team(&permit.to);
+    let valid = || {
+        let all = state.permits.issued.values();
+        all.filter(|one| one.is_valid(caller.now) && state.service_team(&one.to) == team)
+    };
+    let most = if team.is_some() { SERVICE_PERMITS_MAX } else { PERMITS_MAX };
+    if valid().count() >= most {
+        return Err(JobError::Declined(format!("there are {most} permits; revoke some")));
+    }
+    if team.is_some() {
+        run.depend_on(&tiebeam_core::config::path::path(&["users", &permit.to]));
+    }
     if valid().chain([&permit]).map(permit_memory_bytes).sum::<usize>() > PERMITS_BYTES_MAX {
         return Err(JobError::Declined(format!(
             "all permits together may list {PERMITS_BYTES_MAX} bytes of `devices` and `may`; name \

@@ -1,9 +1,11 @@
 //! The configuration of a notification feed, and the declarations that the feed jobs share.
 
 use crate::framework::params::params;
+use crate::shared::owners;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
+use tiebeam_core::access::credential_expiry::Now;
 use tiebeam_core::feed_cursor::SECTION;
 use tiebeam_core::job::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::job::path_lock::PathLock;
@@ -45,6 +47,21 @@ pub struct NotificationFeedConfig {
     pub authority: Option<String>,
     /// The sender of a mail.
     pub from: Option<String>,
+    /// The team whose jobs alone it sends.
+    pub team: Option<String>,
+    /// Who has given `to` for that team.
+    pub author: String,
+}
+
+impl NotificationFeedConfig {
+    /// Why a team's feed sends nothing now.
+    pub fn stoppage(&self, state: &State, now: Now) -> Option<String> {
+        let team = self.team.as_deref()?;
+        if !state.keeps_permits_of(&self.author) && !state.is_still_owner(&self.author, team, now) {
+            return Some("its author has left the team: give `to` again by feed_set".to_owned());
+        }
+        owners::check_feed_host(state, &self.receiver).err()
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,6 +3,7 @@
 
 use super::feed_config::{self, configured_feeds};
 use crate::framework::environment::TaskKind;
+use crate::shared::owners;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config::path::path;
@@ -25,9 +26,16 @@ pub(crate) static JOB: Job = Job {
 async fn feed_list(run: Run) -> Result<Value, JobError> {
     let state = run.state();
     let paused = state.paused_feeds();
-    let rows = configured_feeds(&state).into_iter().map(|(name, feed)| {
+    let caller = run.caller_and_time();
+    let mut feeds = configured_feeds(&state);
+    feeds.retain(|_, feed| {
+        state.may_issue_permits(caller.user)
+            || owners::owned(&state, caller).any(|(_, team, _)| feed.team.as_deref() == Some(team))
+    });
+    let rows = feeds.into_iter().map(|(name, feed)| {
         let pause = paused.contains(&name).then(|| "a restore has paused it: run feed_set".into());
-        json!({
+        let pause = pause.or(feed.stoppage(&state, caller.now));
+        let mut row = json!({
             "name": name,
             "as": feed.form,
             "to": feed.receiver,
@@ -35,7 +43,11 @@ async fn feed_list(run: Run) -> Result<Value, JobError> {
             "cursor": state.feed_cursor(&name),
             "behind": state.chain.index.saturating_sub(state.feed_cursor(&name)),
             "error": run.cluster().last_background_task_error(TaskKind::Feed, &name).or(pause),
-        })
+        });
+        if let Some(team) = feed.team {
+            row["team"] = team.into();
+        }
+        row
     });
     Ok(rows.collect())
 }

@@ -2,19 +2,23 @@
 
 use super::feed_config::{self, NotificationFeedFilter, NotificationFormat, configured_feeds};
 use crate::framework::params::{params, with_kept_fields};
+use crate::shared::owners;
 use crate::{Job, JobError, Run};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
-use tiebeam_core::State;
+use std::collections::BTreeSet;
+use tiebeam_core::access::user_name_reuse::team_id;
 use tiebeam_core::config::path::path;
 use tiebeam_core::feed_cursor::SECTION;
-use tiebeam_core::job::declaration::{Declaration, Params, Redaction};
+use tiebeam_core::job::declaration::{Caller, Declaration, Params, Redaction};
+use tiebeam_core::{State, feature_level};
 use tiebeam_devices::network_address::ValidatedNetworkAddress;
 use tiebeam_proto::RpcError;
 
 /// Maximum number of notification feeds. The number is limited because the master reads the entire
 /// history once for each feed.
 const FEEDS_MAX: usize = 32;
+const TEAM_FEEDS_MAX: usize = 4;
 /// Maximum number of recipients of one mail.
 const RECIPIENTS_MAX: usize = 32;
 /// Maximum length of a mail address, according to RFC 5321.
@@ -44,6 +48,8 @@ params! { struct Args<'a> {
     skip: Option<u64> = optional(Int).with_minimum(1);
     /// further HTTP headers, one `Name: value` on each line, such as a token
     headers: Option<&'a str> = optional(Text).with_secrecy(Redaction::Password);
+    /// for a new feed: send only this team's jobs and requests (default: an owner's team)
+    team: Option<&'a str> = optional(Name);
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -57,7 +63,10 @@ pub(crate) static JOB: Job = Job {
             `parts: false` in `what`, so that a job with child jobs sends one message.",
         params: Args::PARAMS,
         examples: &[r#"{"name": "ops", "as": "lines", "to": "file"}"#],
-        state_check: |state, _, params| validated_fields(state, params).map(drop),
+        state_check: |state, caller, params| {
+            team_fields(state, caller, params)?;
+            validated_fields(state, params).map(drop)
+        },
         ..feed_config::DECLARATION
     },
     run: |run| Box::pin(feed_set(run)),
@@ -103,6 +112,47 @@ fn is_valid_signing_key(secret: &str) -> bool {
 /// Whether the call removes the field `key`.
 fn call_removes_field(params: &Params, key: &str) -> bool {
     REMOVABLE.contains(&key) && params.get(key).is_some_and(|text| text == "")
+}
+
+/// The fields `team` and `author`, after the checks that depend on whose feed this is.
+fn team_fields(
+    state: &State,
+    caller: Caller<'_>,
+    params: &Params,
+) -> Result<Map<String, Value>, RpcError> {
+    let (args, all) = (Args::read(params), configured_feeds(state));
+    let old = all.get(args.name);
+    let owned = BTreeSet::from_iter(owners::owned(state, caller).map(|(_, team, _)| team));
+    let team = match (old, args.team) {
+        (Some(old), Some(team)) if old.team.as_deref() != Some(team) => {
+            return Err(RpcError::invalid("team", "it cannot change; remove the feed first"));
+        }
+        (Some(old), _) => old.team.as_deref(),
+        (None, Some(team)) => Some(team),
+        (None, None) if state.may_issue_permits(caller.user) => None,
+        (None, None) if owned.len() == 1 => owned.first().copied(),
+        (None, None) => return Err(RpcError::invalid("team", "say which of your teams gets it")),
+    };
+    let most = if team.is_some() { TEAM_FEEDS_MAX } else { FEEDS_MAX };
+    if old.is_none() && all.values().filter(|it| it.team.as_deref() == team).count() >= most {
+        return Err(RpcError::invalid("name", format!("there are {most} feeds; remove one")));
+    }
+    let Some(team) = team else { return Ok(Map::new()) };
+    if state.feature_level < feature_level::OWNERS {
+        return Err(RpcError::not_in_this_version("team"));
+    }
+    if team_id(&state.config, team).is_none() {
+        return Err(RpcError::invalid("team", "name a group that is not built in"));
+    }
+    if args.r#as.is_some_and(|form| ["mail", "lines"].contains(&form)) {
+        return Err(RpcError::invalid("as", "a team's feed is a webhook, slack or teams"));
+    }
+    let Some(to) = args.to else { return Ok(Map::new()) };
+    // All before the path must be the host, so that no parser finds another one there.
+    let host = to.strip_prefix("https://").and_then(|rest| rest.split(['/', '?', '#']).next());
+    owners::check_feed_host(state, host.unwrap_or("/"))
+        .map_err(|why| RpcError::invalid("to", why))?;
+    Ok(Map::from_iter([("team".into(), team.into()), ("author".into(), caller.user.into())]))
 }
 
 /// Validates the parameters and returns the unencrypted fields that the call sets.
@@ -173,7 +223,6 @@ fn check_field_rules(
     old: Option<NotificationFormat>,
 ) -> Result<(), RpcError> {
     let args = Args::read(params);
-    let has_room = old.is_some() || configured_feeds(state).len() < FEEDS_MAX;
     let what = Args::read(params)
         .what
         .map(NotificationFeedFilter::deserialize)
@@ -190,7 +239,6 @@ fn check_field_rules(
             "from",
             "only a mail has a sender",
         ),
-        (has_room, "name", "there are 32 feeds; remove one"),
         (old == Some(form) || args.to.is_some(), "to", "say where the feed goes"),
         (
             args.secret.filter(|it| !it.is_empty()).is_none_or(is_valid_signing_key),
@@ -255,7 +303,9 @@ fn updated_feed_filter(state: &State, params: &Params, form: NotificationFormat)
 async fn feed_set(run: Run) -> Result<Value, JobError> {
     let at = path(&[SECTION, feed_config::feed_name_param(run.params())]);
     run.depend_on(&at);
-    for (key, value) in validated_fields(&run.state(), run.params())? {
+    let mut fields = team_fields(&run.state(), run.caller_and_time(), run.params())?;
+    fields.extend(validated_fields(&run.state(), run.params())?);
+    for (key, value) in fields {
         run.set_config(&at.child(&key), value)?;
     }
     let args = Args::read(run.params());

@@ -47,6 +47,9 @@ pub fn denial_hint(
     job: &Declaration,
     params: &Params,
 ) -> Option<String> {
+    if super::owners::is_owners_job(job) {
+        return super::owners::denial_hint(state, caller, job.name, params);
+    }
     let own = || state.valid_user_permits(caller.user, caller.now);
     if let Some(hint) = config_path_permits::denial_hint(job, state, caller) {
         let path = params.get("path").and_then(|it| it.as_str()).unwrap_or_default();

@@ -13,7 +13,10 @@ use tiebeam_core::job::declaration::{Caller, Declaration, Params};
 use tiebeam_core::job::value_access::ValueAccess;
 use tiebeam_core::unconfirmed_changes::ConfigValueBeforeChange;
 use tiebeam_core::{ConfigPath, ConfigTree, State};
+use tiebeam_proto::limits::{CONFIG_LIMITS, CONFIG_VALUES_MAX};
 
+/// The default `bytes_max` of a permit with `owner`.
+pub(crate) const SHARE_BYTES: u64 = 4 << 20;
 /// The jobs that a permit for config paths can authorize.
 pub(crate) const JOBS: [&str; 8] = [
     "config_get",
@@ -260,6 +263,23 @@ fn check_size_limit(run: &Run, id: u64, permit: &Permit) -> Result<(), JobError>
     )))
 }
 
+/// A share has the same part of the cluster's values as of its bytes, and at least the default's.
+fn check_value_limit(run: &Run, team: &str, share: &Permit) -> Result<(), JobError> {
+    let bytes = share.bytes_max.unwrap_or(u64::MAX).clamp(SHARE_BYTES, CONFIG_LIMITS.1 as u64);
+    let limit = bytes * CONFIG_VALUES_MAX as u64 / CONFIG_LIMITS.1 as u64;
+    let paths = without_descendants(&paths_of_permit(share).collect());
+    let [old, new] = [&run.state().config, &run.config()].map(|config| {
+        paths.iter().filter_map(|at| config.get(at)).map(|it| it.value_count() as u64).sum::<u64>()
+    });
+    if new <= old.max(limit) {
+        return Ok(());
+    }
+    Err(JobError::Declined(format!(
+        "the team {team} would have {new} values, and its share is {limit}; delete values, or ask \
+         for a larger `bytes_max`"
+    )))
+}
+
 /// Checks that each change of a holder's job has a permit with room for it.
 pub(crate) fn check_size_limits(run: &Run, job: &Declaration) -> Result<(), JobError> {
     let state = run.state();
@@ -267,6 +287,13 @@ pub(crate) fn check_size_limits(run: &Run, job: &Declaration) -> Result<(), JobE
         return Ok(());
     }
     let caller = run.caller_and_time();
+    let own = state.valid_user_permits(caller.user, caller.now);
+    for team in BTreeSet::from_iter(own.filter_map(|(_, permit)| state.team_of_permit(permit))) {
+        if let Some((id, share)) = super::owners::share_of(&state, team, caller.now) {
+            check_size_limit(run, id, &share)?;
+            check_value_limit(run, team, &share)?;
+        }
+    }
     // A job that is no entry of `may` has only the permits that cover the whole call.
     let values = job.values.filter(|_| !JOBS.contains(&job.name));
     let access = values.map(|values| values(&state.config, run.params()));
@@ -275,6 +302,17 @@ pub(crate) fn check_size_limits(run: &Run, job: &Declaration) -> Result<(), JobE
     let permits = caller_permits_for_job(right, &state, caller)
         .filter(|(id, _)| run.may_use_permit(**id))
         .filter(|(id, _)| whole.as_ref().is_none_or(|whole| whole.permits.contains(id)));
+    if let Some(team) = state.service_team(caller.user) {
+        check_room(run, state.permits_of_group(team, caller.now).filter(|it| it.1.allows(right)))?;
+    }
+    check_room(run, permits)
+}
+
+fn check_room<'a>(
+    run: &Run,
+    permits: impl Iterator<Item = (&'a u64, &'a Permit)>,
+) -> Result<(), JobError> {
+    let state = run.state();
     let (fitting, full): (Vec<_>, Vec<_>) = permits
         .map(|(id, permit)| (permit, check_size_limit(run, *id, permit)))
         .partition(|(_, checked)| checked.is_ok());

@@ -2,15 +2,17 @@
 //! in.
 
 use crate::framework::params::params;
+use crate::shared::owners;
 use crate::shared::sign_on::{ExternalUser, Source};
 use crate::{Job, JobError, Run, users};
 use serde_json::{Value, json};
 use tiebeam_core::access::api_tokens::{ApiToken, ID_DIGITS, PREFIX};
 use tiebeam_core::config::general_settings;
+use tiebeam_core::config::path::path;
 use tiebeam_core::job::declaration::{Caller, Declaration, Param, ParamType, Params};
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
-use tiebeam_core::{State, feature_level};
+use tiebeam_core::{State, feature_level, schedules};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::{ErrorCode, RpcError};
 
@@ -48,7 +50,7 @@ pub(crate) static CREATE: Job = Job {
         description: "Returns `{id, name, user, issuer, expires, last_used, token}`. The token is \
             shown only to you, for 10 minutes, and only its hash is stored. It has the user's \
             rights, but cannot create tokens, set passwords or open the console. Only exaadm \
-            may name another user.",
+            may name another user, and an owner the team's service users.",
         params: CreateArgs::PARAMS,
         examples: &[r#"{"username": "alice", "name": "ci", "ttl_s": 86400}"#],
         state_check: |state, caller, params| {
@@ -66,7 +68,8 @@ pub(crate) static LIST: Job = Job {
         kind: tiebeam_proto::Kind::Read,
         summary: "List the API tokens that are valid",
         description: "Returns `[{id, name, user, issuer, expires, last_used}]`. `last_used` is \
-            noted once an hour. Users outside exaadm see only their own tokens.",
+            noted once an hour. Users outside exaadm see their own tokens, and owners those \
+            of their service users.",
         locks: Declaration::READ.locks,
         ..BASE
     },
@@ -76,7 +79,7 @@ pub(crate) static LIST: Job = Job {
 params! { struct RevokeArgs<'a> {
     name: &'a str = NAME;
     username: Option<&'a str> = USER;
-    /// cancel the token's jobs that have not begun (default: false)
+    /// cancel the token's jobs that have not begun, and pause its schedules (default: false)
     cancel_jobs: bool = optional(Bool);
 }}
 
@@ -91,6 +94,10 @@ pub(crate) static REVOKE: Job = Job {
         params: RevokeArgs::PARAMS,
         examples: &[r#"{"username": "alice", "name": "ci"}"#],
         state_check: |state, caller, params| find_token_to_revoke(state, caller, params).map(drop),
+        locks: |_, params| {
+            let schedules = RevokeArgs::read(params).cancel_jobs.then_some(schedules::SECTION);
+            ["tokens"].into_iter().chain(schedules).map(PathLock::write).collect()
+        },
         ..BASE
     },
     run: |run| Box::pin(async move { token_revoke(&run) }),
@@ -100,16 +107,23 @@ fn name_param(params: &Params) -> &str {
     CreateArgs::read(params).name
 }
 
-/// Returns the token's owner: the parameter `username`, or else the caller. Only administrators may
-/// name another user.
+fn manages(state: &State, caller: Caller<'_>, user: &str) -> bool {
+    user == caller.user
+        || state.may_issue_permits(caller.user)
+        || owners::owns_user(state, caller, user)
+}
+
+/// Returns the token's owner: the parameter `username`, or else the caller. Administrators may
+/// name another user, and owners their service users.
 fn resolve_token_owner<'a>(
     state: &State,
-    caller: &'a str,
+    caller: Caller<'a>,
     params: &'a Params,
 ) -> Result<&'a str, RpcError> {
-    let user = CreateArgs::read(params).username.unwrap_or(caller);
-    if user != caller && !state.may_issue_permits(caller) {
-        let text = "only root and exaadm manage the tokens of other users";
+    let user = CreateArgs::read(params).username.unwrap_or(caller.user);
+    if !manages(state, caller, user) {
+        let text = "only root and exaadm manage the tokens of other users, and a team's owners \
+                    those of its service users";
         return Err(RpcError::new(ErrorCode::Forbidden, text).field(USER.name));
     }
     Ok(user)
@@ -130,7 +144,7 @@ fn validate_new_token_and_get_ttl(
     caller: Caller<'_>,
     params: &Params,
 ) -> Result<u64, RpcError> {
-    let user = resolve_token_owner(state, caller.user, params)?;
+    let user = resolve_token_owner(state, caller, params)?;
     if !state.is_user_enabled(user) {
         return Err(RpcError::invalid(
             USER.name,
@@ -174,7 +188,7 @@ fn describe_token((id, token): (&str, &ApiToken)) -> Value {
 fn token_create(run: &Run) -> Result<Value, JobError> {
     let state = run.state();
     let ttl_s = validate_new_token_and_get_ttl(&state, run.caller_and_time(), run.params())?;
-    let user = resolve_token_owner(&state, run.caller(), run.params())?;
+    let user = resolve_token_owner(&state, run.caller_and_time(), run.params())?;
     users::forbid_others_changing_root(run, user)?;
     // Add the user's entry to the read set, so that the job function runs again if the account is
     // disabled or replaced before the token is committed.
@@ -207,17 +221,24 @@ fn token_create(run: &Run) -> Result<Value, JobError> {
 
 fn token_list(run: &Run) -> Value {
     let state = run.state();
-    let sees_all = state.may_issue_permits(run.caller());
+    let is_seen = |token: &ApiToken| manages(&state, run.caller_and_time(), &token.user);
     let overdue = state.api_tokens.values().filter(|token| token.is_overdue(run.clock().now()));
-    for ApiToken { name, user, .. } in overdue.filter(|it| sees_all || it.user == run.caller()) {
+    for ApiToken { name, user, .. } in overdue.filter(|it| is_seen(it)) {
         run.warn(format!(
             "the token {name} of {user} has expired, and a program still presents it. Run \
              token_create with that name, or token_revoke"
         ));
     }
     let mut tokens = Vec::from_iter(valid_tokens(&state, run.caller_and_time()));
-    tokens.retain(|(_, token)| sees_all || token.user == run.caller());
+    tokens.retain(|(_, token)| is_seen(token));
     tokens.sort_by_key(|(_, token)| (&token.user, &token.name));
+    let now = run.caller_and_time().now;
+    for (_, token) in tokens.iter().filter(|(_, it)| state.is_token_of_leaver(it, now)) {
+        let ApiToken { name, user, issuer, .. } = token;
+        run.warn(format!(
+            "{issuer} knows {user}/{name}, and may no longer make it. Replace it, and revoke it"
+        ));
+    }
     tokens.into_iter().map(describe_token).collect()
 }
 
@@ -226,7 +247,7 @@ fn find_token_to_revoke<'a>(
     caller: Caller<'_>,
     params: &Params,
 ) -> Result<(&'a str, &'a ApiToken), RpcError> {
-    let user = resolve_token_owner(state, caller.user, params)?;
+    let user = resolve_token_owner(state, caller, params)?;
     let name = name_param(params);
     // Include expired tokens among those that can be revoked. A token may only look expired because
     // the clock is wrong, and would work again once the clock is corrected.
@@ -246,14 +267,44 @@ fn find_token_to_revoke<'a>(
     })
 }
 
+/// Of a schedule from before level 25 it is known only that some token has saved it.
+fn pause_schedules(run: &Run, token: &ApiToken) -> Result<(), JobError> {
+    let (state, name) = (run.state(), format!("{}/{}", token.user, token.name));
+    run.depend_on(&path(&[schedules::SECTION]));
+    let mut paused = Vec::new();
+    for (schedule, entry) in state.config.children(&[schedules::SECTION]) {
+        let cursor = state.schedule_cursors.get(schedule).filter(|it| it.is_by_token);
+        let is_users = entry.string_field("user") == Some(&token.user);
+        if cursor.is_some_and(|it| it.token.as_ref().map_or(is_users, |own| *own == name)) {
+            let at = path(&[schedules::SECTION, schedule]);
+            run.set_config(&at.child("paused"), true.into())?;
+            run.set_config(&at.child(schedules::REVOKED_TOKEN), json!(name))?;
+            paused.push(&**schedule);
+        }
+    }
+    if !paused.is_empty() {
+        run.warn(format!(
+            "the token has saved these schedules, which are paused: {}",
+            paused.join(", ")
+        ));
+    }
+    Ok(())
+}
+
 fn token_revoke(run: &Run) -> Result<Value, JobError> {
     let state = run.state();
     let (id, token) = find_token_to_revoke(&state, run.caller_and_time(), run.params())?;
-    let mut schedules = state.config.children(&[tiebeam_core::schedules::SECTION]);
-    if schedules.any(|(_, schedule)| schedule.string_field("user") == Some(&token.user)) {
+    let cancels = RevokeArgs::read(run.params()).cancel_jobs;
+    if cancels && state.feature_level >= feature_level::OWNERS {
+        pause_schedules(run, token)?;
+    }
+    let config = run.config();
+    let mut own = config
+        .children(&[schedules::SECTION])
+        .filter(|(_, it)| it.string_field("user") == Some(&token.user));
+    if own.any(|(_, it)| it.string_field(schedules::REVOKED_TOKEN).is_none()) {
         run.warn(format!("the schedules of {} go on; see schedule_list", token.user));
     }
-    let cancels = RevokeArgs::read(run.params()).cancel_jobs;
     if cancels && state.feature_level < feature_level::SITE_SAFETY {
         return Err(RpcError::not_in_this_version("cancel_jobs").into());
     }

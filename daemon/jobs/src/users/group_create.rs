@@ -10,8 +10,8 @@ use tiebeam_core::job::path_lock::PathLock;
 params! { struct Args<'a> {
     /// the group's name: up to 32 lowercase letters, digits, _ and -
     groupname: &'a str = mandatory(Name);
-    /// a numeric id that no other group has
-    groupid: i64 = mandatory(Int).with_range(0, users::ID_MAX);
+    /// a numeric id that no other group has (default: an unused one)
+    groupid: Option<i64> = optional(Int).with_range(0, users::ID_MAX).bare();
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -38,10 +38,7 @@ async fn group_create(run: Run) -> Result<Value, JobError> {
     if run.has_config_path(&at) {
         return Err(JobError::Failed(format!("the group {name} exists already")));
     }
-    let groups = users::config_section_entries(&run.state(), "groups");
-    if let Some((other, _)) = groups.iter().find(|(_, group)| group["id"] == id) {
-        return Err(JobError::Failed(format!("the group id {id} belongs to {other}")));
-    }
+    let id = users::new_id(&run, ("groups", name), id)?;
     run.set_config(&at, json!({"id": id}))?;
     Ok(Value::Null)
 }

@@ -32,6 +32,7 @@ use tiebeam_core::config::path::path;
 use tiebeam_core::job::declaration::Params;
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
+use tiebeam_core::saved_plans::PICKED_IDS;
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::RpcError;
 
@@ -54,6 +55,31 @@ params! { struct SharedArgs<'a> {
 /// The path of a user's entry.
 pub(crate) fn user_path(name: &str) -> ConfigPath {
     path(&["users", name])
+}
+
+/// The given id of a new user or group, or else an unused one. A namesake gets another.
+pub(crate) fn new_id(
+    run: &Run,
+    (section, name): (&str, &str),
+    given: Option<i64>,
+) -> Result<i64, JobError> {
+    let state = run.state();
+    let owner = |id: i64| {
+        let mut entries = state.config.children(&[section]);
+        entries
+            .find(|(_, it)| it.leaf_child_value("id").is_some_and(|own| *own == id))
+            .map(|it| it.0)
+    };
+    if let Some(id) = given {
+        let kind = section.trim_end_matches('s');
+        let taken = |other| Err(JobError::Failed(format!("the {kind} id {id} belongs to {other}")));
+        return owner(id).map_or(Ok(id), taken);
+    }
+    let random = run.secrets().derive("account id", &format!("{section}/{name}")).hash;
+    let offset =
+        random.bytes().fold(0, |sum, byte| (sum * 31 + i64::from(byte)) % PICKED_IDS.start);
+    let mut ids = (PICKED_IDS.start + offset..PICKED_IDS.end).chain(PICKED_IDS);
+    ids.find(|id| owner(*id).is_none()).ok_or_else(|| JobError::failed("no id is left"))
 }
 
 /// The write lock of a job that changes one user.
@@ -141,10 +167,13 @@ pub(crate) fn find_group(run: &Run) -> Result<(String, Value), JobError> {
     }
 }
 
-/// The names of the users who are in the group.
+/// The members of a group, and its service users.
 pub(crate) fn users_in_group(state: &State, group: &str) -> Vec<String> {
     let users = config_section_entries(state, "users");
-    users.into_iter().map(|(name, _)| name).filter(|u| state.is_in_any_group(u, &[group])).collect()
+    let is_in = |user: &String| {
+        state.is_in_any_group(user, &[group]) || state.service_team(user) == Some(group)
+    };
+    users.into_iter().map(|(name, _)| name).filter(is_in).collect()
 }
 
 /// Converts a user's config entry for output: adds `name` and `has_password`, and removes the
@@ -154,6 +183,14 @@ pub(crate) fn user_entry_for_output(state: &State, name: &str, mut entry: Value)
         let credential = state.credentials.get(name);
         object.remove("credential");
         object.insert("name".to_owned(), json!(name));
+        // A service user has none of these.
+        for (field, none) in [
+            ("group", Value::Null),
+            ("additional_groups", json!([])),
+            ("authorized_keys", json!([])),
+        ] {
+            object.entry(field).or_insert(none);
+        }
         let has_password = credential.is_some_and(|credential| credential.hash.is_some());
         object.insert("has_password".to_owned(), json!(has_password));
         if let Some(factor) = state.second_factor(name) {

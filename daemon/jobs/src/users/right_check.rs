@@ -2,7 +2,7 @@
 
 use crate::framework::error::invalid_param;
 use crate::framework::params::params;
-use crate::shared::{approvals, free_permits, key_writes};
+use crate::shared::{approvals, exemptions, key_writes};
 use crate::{Job, JobError, Run, users};
 use serde_json::{Map, Value, json};
 use tiebeam_core::State;
@@ -76,7 +76,7 @@ async fn right_check(run: Run) -> Result<Value, JobError> {
             let call = (&job.declaration, &admitted);
             if let Some(group) = approvals::group(&state.config)
                 && !approvals::is_free(&state.config, call.0, user, call.1)
-                && free_permits::covering(&state, run.history(), principal, call).is_none()
+                && exemptions::of_call(&state, run.history(), principal, call, None).is_none()
             {
                 answer["approvers"] = group.into();
             }

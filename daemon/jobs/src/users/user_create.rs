@@ -3,7 +3,8 @@
 use crate::framework::params::{Strings, params};
 use crate::{Job, JobError, Run, users};
 use serde_json::{Value, json};
-use tiebeam_core::config::tree::TreeNode;
+use tiebeam_core::access::user_name_reuse::team_id;
+use tiebeam_core::feature_level;
 use tiebeam_core::job::declaration::{Declaration, Params, Redaction};
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_proto::RpcError;
@@ -12,14 +13,15 @@ use tiebeam_proto::time::Time;
 /// Lifetime, in microseconds, of the one-time secret with which a new user sets a first password.
 /// It is 72 hours, so that a secret issued on Friday still works on Monday.
 const ONE_TIME_US: u64 = 72 * 3600 * 1_000_000;
+const SERVICE_USERS_MAX: usize = 100;
 
 params! { struct Args<'a> {
     /// the user's name: up to 64 lowercase letters, digits, _, -, . and @
     username: &'a str = mandatory(UserName);
-    /// a numeric id that no other user has, such as 1001
-    userid: i64 = mandatory(Int).with_range(0, users::ID_MAX);
+    /// a numeric id that no other user has, such as 1001 (default: an unused one)
+    userid: Option<i64> = optional(Int).with_range(0, users::ID_MAX).bare();
     /// the name or id of the primary group, such as exausers
-    group: &'a str = mandatory(IntOrLine);
+    group: Option<&'a str> = mandatory(IntOrLine).with_alternative_params(&["team"]);
     /// the password, or its hash with encode_passwd: false
     password: Option<&'a str> = optional(Line).with_secrecy(Redaction::Password);
     /// whether the user may log in (default: true)
@@ -30,6 +32,8 @@ params! { struct Args<'a> {
     authorized_keys: Strings<'a> = optional(Lines);
     /// set to false if `password` is already a hash (default: true)
     encode_passwd: Option<bool> = optional(Bool);
+    /// make a service user of this team, named TEAM.NAME, which has only permits and API tokens
+    team: Option<&'a str> = optional(Name);
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -60,7 +64,20 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
-    if Args::read(params).password == Some("") {
+    let args = Args::read(params);
+    if let Some(team) = args.team {
+        let allowed = ["username", "team", "login_enabled"];
+        let is_given = |it: &Value| !it.is_null() && it != "" && *it != json!([]);
+        if let Some((name, _)) =
+            params.iter().find(|it| is_given(it.1) && !allowed.contains(&&**it.0))
+        {
+            return Err(RpcError::invalid(name, "a service user does not have it"));
+        }
+        if args.username.strip_prefix(team).is_none_or(|it| !it.starts_with('.') || it.len() < 2) {
+            return Err(RpcError::invalid("username", format!("name a service user {team}.NAME")));
+        }
+    }
+    if args.password == Some("") {
         return Ok(());
     }
     users::check_password_form(params)
@@ -69,18 +86,20 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
 async fn user_create(run: Run) -> Result<Value, JobError> {
     let args = Args::read(run.params());
     let name = args.username;
-    let id = args.userid;
     let at = users::user_path(name);
     if run.has_config_path(&at) {
         let text = format!("the user {name} exists already; user_modify changes it");
         return Err(JobError::Failed(text));
     }
-    if let Some(other) = find_user_by_id(&run, id) {
-        return Err(JobError::Failed(format!("the user id {id} belongs to {other}")));
+    let id = users::new_id(&run, ("users", name), args.userid)?;
+    if let Some(team) = args.team {
+        check_team(&run, team)?;
+        run.set_config(&at, json!({"id": id, "team": team, "login_enabled": args.login_enabled}))?;
+        return Ok(Value::Null);
     }
     let entry = json!({
         "id": id,
-        "group": users::resolve_group_name(&run, args.group)?,
+        "group": users::resolve_group_name(&run, args.group.unwrap_or_default())?,
         "additional_groups": users::resolve_group_list(&run, args.additional_groups)?,
         "login_enabled": args.login_enabled,
         "authorized_keys": args.authorized_keys.to_vec(),
@@ -97,11 +116,19 @@ async fn user_create(run: Run) -> Result<Value, JobError> {
     }
 }
 
-fn find_user_by_id(run: &Run, id: i64) -> Option<String> {
+fn check_team(run: &Run, team: &str) -> Result<(), JobError> {
     let state = run.state();
-    let mut users = state.config.children(&["users"]);
-    let has_id = |user: &TreeNode| user.leaf_child_value("id").and_then(Value::as_i64) == Some(id);
-    users.find(|(_, user)| has_id(user)).map(|(name, _)| name.to_string())
+    if state.feature_level < feature_level::OWNERS {
+        return Err(RpcError::not_in_this_version("team").into());
+    }
+    if team_id(&state.config, team).is_none() {
+        return Err(RpcError::invalid("team", "name a group that is not built in").into());
+    }
+    if state.service_users(team).count() >= SERVICE_USERS_MAX {
+        let text = format!("{team} has {SERVICE_USERS_MAX} service users; delete some");
+        return Err(JobError::Declined(text));
+    }
+    Ok(())
 }
 
 fn issue_one_time_secret(run: &Run, name: &str) -> Value {

@@ -5,6 +5,7 @@ use crate::framework::params::{Strings, params};
 use crate::shared::leavers;
 use crate::shared::sign_on::ExternalUser;
 use crate::{Job, JobError, Run, users};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_proto::RpcError;
@@ -21,6 +22,10 @@ params! { struct Args<'a> {
     /// the complete list of public keys, or [] for none
     authorized_keys: Option<Strings<'a>> = optional(Lines);
     take_over: Option<bool> = leavers::TAKE_OVER;
+    /// groups to add to the additional ones
+    add_groups: Option<Strings<'a>> = optional(Lines);
+    /// additional groups to remove
+    remove_groups: Option<Strings<'a>> = optional(Lines);
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -48,6 +53,13 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn check_has_changes(params: &Params) -> Result<(), RpcError> {
+    let args = Args::read(params);
+    if args.additional_groups.and(args.add_groups.or(args.remove_groups)).is_some() {
+        return Err(invalid_param(
+            "additional_groups",
+            "give the whole list, or only what changes",
+        ));
+    }
     if params.len() > 1 {
         return Ok(());
     }
@@ -57,12 +69,12 @@ fn check_has_changes(params: &Params) -> Result<(), RpcError> {
 
 async fn user_modify(run: Run) -> Result<Value, JobError> {
     let args = Args::read(run.params());
-    let (name, _) = users::find_user(&run)?;
+    let (name, entry) = users::find_user(&run)?;
     users::forbid_others_changing_root(&run, &name)?;
     leavers::take_over(&run, &name)?;
     if let Some(user) = ExternalUser::named(&run.state(), &name) {
         if args.group.is_some()
-            || args.additional_groups.is_some()
+            || args.additional_groups.or(args.add_groups).or(args.remove_groups).is_some()
             || args.authorized_keys.is_some()
         {
             return Err(users::external::refusal(&user, "only `login_enabled` can change here"));
@@ -80,6 +92,21 @@ async fn user_modify(run: Run) -> Result<Value, JobError> {
     if let Some(given) = args.additional_groups {
         let groups = users::resolve_group_list(&run, given)?;
         run.set_config(&at.child("additional_groups"), json!(groups))?;
+    }
+    if args.add_groups.or(args.remove_groups).is_some() {
+        let [added, removed] = [args.add_groups, args.remove_groups]
+            .map(|given| users::resolve_group_list(&run, given.unwrap_or_default()));
+        let (added, removed) = (added?, removed?);
+        if let Some(primary) = removed.iter().find(|it| entry["group"] == **it) {
+            return Err(JobError::Failed(format!(
+                "{primary} is the primary group: give another as `group`"
+            )));
+        }
+        let mut groups =
+            Vec::<String>::deserialize(&entry["additional_groups"]).unwrap_or_default();
+        groups.retain(|it| !removed.contains(it));
+        let new = Vec::from_iter(added.into_iter().filter(|it| !groups.contains(it)));
+        run.set_config(&at.child("additional_groups"), json!([groups, new].concat()))?;
     }
     if let Some(keys) = args.authorized_keys {
         run.set_config(&at.child("authorized_keys"), json!(keys))?;

@@ -21,11 +21,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use tiebeam_core::State;
+use tiebeam_core::access::user_name_reuse::team_id;
 use tiebeam_core::feed_cursor::{AdvanceFeedCursorProposal, SECTION};
 use tiebeam_core::raft_proposal::Body;
 use tiebeam_history::timeline::{Problem, kinds};
-use tiebeam_jobs::feed::NotificationFeedFilter;
+use tiebeam_jobs::feed::NotificationFeedConfig;
 use tiebeam_jobs::framework::environment::TaskKind;
+use tiebeam_jobs::shared::approvals;
 use tiebeam_proto::checkpoint::SignedCheckpoint;
 use tiebeam_proto::phrases::RESTORE;
 use tiebeam_proto::record::{Archived, JobRecord};
@@ -47,6 +49,30 @@ struct Worker {
     task: Option<(u64, AbortOnDropHandle<()>)>,
 }
 
+/// Each with its cause.
+fn stopped_team_feeds(engine: &Engine, state: &State) -> Vec<(String, String)> {
+    let of_teams =
+        state.config.children(&[SECTION]).filter(|it| it.1.string_field("team").is_some());
+    let stopped = of_teams.filter_map(|(name, entry)| {
+        let why =
+            entry.parse::<NotificationFeedConfig>()?.stoppage(state, engine.now_for_expiry())?;
+        Some((name.to_string(), why))
+    });
+    stopped.collect()
+}
+
+/// A team gets its own jobs, and the requests and decisions on its plans.
+fn is_shared_with(engine: &Engine, team: &str, job: &JobRecord) -> bool {
+    let id = team_id(&engine.applied.state().config, team);
+    let is_shared =
+        |record: &JobRecord| record.team.as_ref().is_some_and(|it| Some(&it.id) == id.as_ref());
+    let is_on_plan =
+        [approvals::REQUEST, approvals::GRANT, approvals::REJECT].contains(&&*job.name);
+    let output = job.result.result_output.as_ref().filter(|_| is_on_plan);
+    let plan = output.and_then(|it| engine.job_record(it["plan"].as_str()?).ok()?);
+    is_shared(job) || plan.is_some_and(|(plan, _)| is_shared(&plan))
+}
+
 /// Runs one sender task per feed while this node is the master.
 pub async fn run_feeds(engine: Arc<Engine>) {
     let mut running = BTreeMap::<String, Worker>::new();
@@ -58,6 +84,9 @@ pub async fn run_feeds(engine: Arc<Engine>) {
         let feeds = feeds.map(|(name, entry)| (name.to_string(), entry.revision()));
         let mut feeds = BTreeMap::from_iter(feeds);
         for name in state.paused_feeds() {
+            feeds.remove(&name);
+        }
+        for (name, _) in stopped_team_feeds(&engine, &state) {
             feeds.remove(&name);
         }
         running.retain(|name, _| feeds.contains_key(name));
@@ -167,10 +196,14 @@ async fn deliver_next_records(
     for archived in records {
         // Stop if the feed's configuration has changed. This task is replaced only at the next
         // poll, and the remaining records must go to the new destination.
-        if !receiver.is_config_unchanged(&engine.applied.state(), name) {
+        let state = engine.applied.state();
+        if !receiver.is_config_unchanged(&state, name)
+            || receiver.feed.stoppage(&state, engine.now_for_expiry()).is_some()
+        {
             break;
         }
-        if let Some(message) = notification_for_record(engine, &receiver.feed.what, &archived) {
+        drop(state);
+        if let Some(message) = notification_for_record(engine, &receiver.feed, &archived) {
             // Move the cursor to just before this record. If the delivery fails, the error tells
             // the operator how to skip record `sent + 1`, which must be this record. The cursor may
             // be further back, because pruned records of read jobs leave holes in the numbering.
@@ -185,12 +218,14 @@ async fn deliver_next_records(
 /// The message about a record, unless the feed's filter leaves the record out.
 fn notification_for_record(
     engine: &Engine,
-    filter: &NotificationFeedFilter,
+    feed: &NotificationFeedConfig,
     archived: &Archived,
 ) -> Option<Notification> {
-    let index = archived.link.index;
+    let (index, filter) = (archived.link.index, &feed.what);
     let record: Value = serde_json::from_slice(&archived.canonical).ok()?;
-    if !filter.matches(&record) {
+    let is_of_team =
+        |team| JobRecord::deserialize(&record).is_ok_and(|it| is_shared_with(engine, team, &it));
+    if !filter.matches(&record) || !feed.team.as_deref().is_none_or(is_of_team) {
         return None;
     }
     if let Some(signed) = SignedCheckpoint::from_record(&archived.canonical) {
@@ -216,7 +251,12 @@ fn notification_for_record(
 /// # Errors
 /// The reason why the delivery failed.
 pub async fn send_test_notification(engine: &Engine, name: &str, job: &str) -> Result<(), String> {
-    Destination::from_config(engine, name)?
+    let destination = Destination::from_config(engine, name)?;
+    destination
+        .feed
+        .stoppage(&engine.applied.state(), engine.now_for_expiry())
+        .map_or(Ok(()), Err)?;
+    destination
         .deliver(&Notification::for_feed_test(engine, name, job))
         .await
         .map_err(|error| error.text)
@@ -233,6 +273,10 @@ impl Feature for Feeds {
         for feed in state.paused_feeds() {
             let text = format!("a {RESTORE} has paused the feed {feed}: run feed_set name: {feed}");
             add(Problem::new("feed_paused", text).about(&kinds::FEED, &feed));
+        }
+        for (feed, why) in stopped_team_feeds(engine, state) {
+            let text = format!("the feed {feed} is paused: {why}");
+            add(Problem::new("team_feed", text).about(&kinds::FEED, &feed));
         }
         let stuck = engine.background_task_errors.errors_of_kind(TaskKind::StuckFeed);
         let mut failing = engine.background_task_errors.errors_of_kind(TaskKind::Feed);
