@@ -4,6 +4,7 @@ use super::{AddProblem, Feature};
 use crate::engine::Engine;
 use crate::engine::gauges::Gauges;
 use tiebeam_core::State;
+use tiebeam_core::schedules::REVOKED_TOKEN;
 use tiebeam_history::timeline::Problem;
 use tiebeam_jobs::framework::environment::TaskKind;
 use tiebeam_proto::phrases::RESTORE;
@@ -14,6 +15,19 @@ impl Feature for Schedules {
     fn problems(&self, engine: &Engine, state: &State, add: AddProblem<'_>) {
         for why in engine.background_task_errors.errors_of_kind(TaskKind::TimeZone).values() {
             add(Problem::new("time_zone", format!("{why}: install tzdata")));
+        }
+        let section = state.config.children(&[tiebeam_core::schedules::SECTION]);
+        let revoked = section.filter(|(_, it)| it.string_field(REVOKED_TOKEN).is_some());
+        let names = Vec::from_iter(revoked.map(|(name, _)| &**name));
+        if !names.is_empty() {
+            let text = |which: String| {
+                format!(
+                    "a revoked token has saved these schedules, which are paused: {which}. Read \
+                     each, and then pause, resume or remove it"
+                )
+            };
+            let problem = Problem::new("schedule_revoked", text(format!("{} in all", names.len())));
+            add(problem.for_administrators(text(names.join(", "))));
         }
         // Report only a count. Every user can read the health problems, so they must not reveal the
         // names of schedules.

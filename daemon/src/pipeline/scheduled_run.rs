@@ -38,13 +38,14 @@ pub async fn submit_due_scheduled_run(engine: &Arc<Engine>, run: DueScheduledRun
     let Ok(caller) = Origin::Schedule(&run).call_context(engine) else { return };
     let job = tiebeam_jobs::find_available_job(&engine.applied.state(), &run.schedule.job);
     let unknown = Declaration { name: "unknown", ..Declaration::MODIFY };
-    let submission = submission_for_refused_run(
+    let mut submission = submission_for_refused_run(
         &engine.applied.state(),
         job.map_or(&unknown, |job| &job.declaration),
         caller,
         (engine.identity.node_id, engine.role.borrow().term),
         CronRunTrigger { refusal: Some(refusal), ..run.claim },
     );
+    Arc::make_mut(&mut submission.needs).team = run.schedule.team;
     let _ = engine.proposer.propose(Body::Submit(Box::new(submission))).await;
 }
 

@@ -6,6 +6,7 @@ use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job::declaration::Declaration;
+use tiebeam_core::schedules::REVOKED_TOKEN;
 
 pub(crate) static PAUSE: Job = Job {
     declaration: Declaration {
@@ -48,6 +49,9 @@ async fn set_paused(run: Run, is_paused: bool) -> Result<Value, JobError> {
     let args = Args::read(run.params());
     let at = accessible_schedule_path(&run, is_paused && !args.take_over)?;
     run.set_config(&at.child("paused"), json!(is_paused))?;
+    if !run.has_api_token && run.has_config_path(&at.child(REVOKED_TOKEN)) {
+        run.remove_config(&at.child(REVOKED_TOKEN))?;
+    }
     if args.take_over {
         schedule_config::give_to_caller(&run, &at)?;
     }

@@ -64,6 +64,9 @@ pub struct ScheduleConfig {
     pub start_within_s: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline_s: Option<u64>,
+    /// The team that shared its runs when it was saved. It keeps the schedule if the owner leaves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<Team>,
 }
 
 impl ScheduleConfig {
@@ -75,7 +78,7 @@ impl ScheduleConfig {
         job: &str,
         params: &Params,
     ) -> Self {
-        ScheduleConfig {
+        let schedule = ScheduleConfig {
             cron: cron.to_owned(),
             zone: zone.to_owned(),
             job: job.to_owned(),
@@ -86,7 +89,11 @@ impl ScheduleConfig {
             paused: false,
             start_within_s: START_WINDOW_S,
             deadline_s: None,
-        }
+            team: None,
+        };
+        let team =
+            schedule.team(run).filter(|_| run.state().feature_level >= feature_level::OWNERS);
+        ScheduleConfig { team, ..schedule }
     }
 
     pub(crate) fn creates_credentials(&self) -> bool {
@@ -105,8 +112,11 @@ impl ScheduleConfig {
         self.user == user && self.owner_account_exists(state)
     }
 
-    /// The team that would share a run of the schedule now.
+    /// The stored team, or else the one that would share a run of the schedule now.
     pub(super) fn team(&self, run: &Run) -> Option<Team> {
+        if self.team.is_some() {
+            return self.team.clone();
+        }
         let state = run.state();
         let job = crate::find_available_job(&state, &self.job)
             .filter(|_| self.owner_account_exists(&state))?;
@@ -137,6 +147,9 @@ pub(crate) fn all_schedules(state: &State) -> Vec<(String, ScheduleConfig)> {
 /// Makes the caller the owner of the schedule at this path.
 pub(crate) fn give_to_caller(run: &Run, at: &ConfigPath) -> Result<(), JobError> {
     let account = account_creation_revision(&run.state().config, run.caller());
+    if run.config().get(&at.child("team")).is_some() {
+        run.remove_config(&at.child("team"))?;
+    }
     run.set_config(&at.child("user"), json!(run.caller()))?;
     run.set_config(&at.child("account"), json!(account.unwrap_or_default()))
 }

@@ -1,11 +1,16 @@
 //! What stops when a user is deleted, disabled or demoted, and how an administrator takes it over.
 
+use super::config_path_permits::paths_revealable_by;
 use super::sign_on::Stopped;
 use super::template_changes::with_config;
 use crate::framework::error::list_some;
 use crate::framework::params::params;
+use crate::reader::{HistoryScanCoverage, TimelineScanFilter};
 use crate::schedules::schedule_config::{ScheduleConfig, all_schedules, give_to_caller};
 use crate::{JobError, Run};
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 use tiebeam_core::access::api_tokens::ApiToken;
 use tiebeam_core::access::permits::{ISSUERS, Permit};
 use tiebeam_core::access::user_name_reuse::account_creation_revision;
@@ -14,6 +19,7 @@ use tiebeam_core::job::declaration::{Caller, Param, ParamType};
 use tiebeam_core::{State, feature_level, schedules};
 use tiebeam_devices::hold::Hold;
 use tiebeam_proto::RpcError;
+use tiebeam_proto::record::AuditRecord;
 
 const NAMED_MAX: usize = 100;
 
@@ -133,10 +139,14 @@ fn warn_of_user(run: &Run, after: &State, user: &str) {
         let what = "these API tokens end, and no revert or undo brings them back".to_owned();
         warn(run, what, tokens(&|token| token.user == user), "");
     }
+    let known = tokens(&|token| {
+        token.issuer == user
+            && after.is_token_of_leaver(token, now)
+            && !before.is_token_of_leaver(token, now)
+    });
+    let what = format!("{user} has made these API tokens, which still work");
+    warn(run, what, known, ". Replace them, and run token_revoke");
     if is_locked_out || is_demoted {
-        let known = tokens(&|token| token.issuer == user && token.user != user);
-        let what = format!("{user} has made these API tokens, which still work");
-        warn(run, what, known, ". Replace them, and run token_revoke");
         let held = devices_held_by(&before, user);
         warn(run, format!("{user} still holds these devices"), held, ". See device_release");
     }
@@ -151,6 +161,60 @@ fn warn_of_user(run: &Run, after: &State, user: &str) {
     }
     let deferred = declined_deferred_jobs(&before, after, user);
     warn(run, format!("these deferred jobs of {user} will be declined"), deferred, "");
+}
+
+/// The users whom the job takes the right to reveal some secrets.
+fn losers_of_secrets(run: &Run) -> BTreeSet<String> {
+    let (before, now) = (run.state(), run.caller_and_time().now);
+    let after = with_config(&before, run.config());
+    let users = [&*before, &after].map(|state| state.config.get_by_segments(&["users"])?.as_map());
+    let [Some(old), Some(new)] = users else { return BTreeSet::new() };
+    let has_lost = |user: &str| {
+        let [had, has] = [&*before, &after].map(|state| match state.is_user_enabled(user) {
+            true => paths_revealable_by(state, Caller { user, now }),
+            false => BTreeSet::new(),
+        });
+        had.iter().any(|at| !at.is_within(&has))
+    };
+    old.changed_children(new)
+        .into_iter()
+        .map(|it| it.0.to_string())
+        .filter(|it| has_lost(it))
+        .collect()
+}
+
+/// For a dry run, because it reads the history.
+pub(crate) async fn warn_of_revealed_secrets(run: &Run) {
+    let leavers = losers_of_secrets(run);
+    if leavers.is_empty() || !run.state().can_see_all_jobs(run.caller()) {
+        return;
+    }
+    let scan = run.clone().run_history_scan(move |run, history| {
+        let mut paths = BTreeMap::<String, BTreeSet<String>>::new();
+        let coverage =
+            history.scan_records(&TimelineScanFilter::default(), None, &mut |found| {
+                let read = found.canonical.windows(13).take(200).any(|it| it == b"\"secret_read\"");
+                let record =
+                    read.then(|| serde_json::from_slice::<AuditRecord>(found.canonical).ok());
+                if let Some(AuditRecord { user: Some(user), object: Some(path), .. }) =
+                    record.flatten()
+                    && leavers.contains(&user)
+                {
+                    paths.entry(user).or_default().insert(path);
+                }
+                ControlFlow::Continue(())
+            })?;
+        for (user, paths) in paths {
+            warn(run, format!("{user} has revealed the secrets at"), paths, ". Change them");
+        }
+        if coverage != HistoryScanCoverage::Complete {
+            run.warn("only the newer records were searched for the secrets that were revealed");
+        }
+        Ok(Value::Null)
+    });
+    if let Err(why) = scan.await {
+        run.warn(format!("the revealed secrets are not known: {why}"));
+    }
 }
 
 /// Warns of what a job's changes of users bring to an end, and of the access that outlasts them.

@@ -39,6 +39,9 @@ fn changed_schedule(run: &Run, before: &ConfigTree, after: &ConfigTree) -> Optio
         let mut old = before.redacted_value(&at.child(name)).unwrap_or_default();
         if new["paused"] == true {
             old["paused"] = true.into();
+            if let Some(token) = new.get(schedules::REVOKED_TOKEN) {
+                old[schedules::REVOKED_TOKEN] = token.clone();
+            }
         }
         let schedule = entry.parse::<ScheduleConfig>().filter(|_| old != new)?;
         let needs_code = || {

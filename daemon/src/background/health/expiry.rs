@@ -4,6 +4,7 @@ use crate::engine::Engine;
 use crate::engine::gauges::Gauges;
 use tiebeam_core::State;
 use tiebeam_core::access::api_tokens::ApiToken;
+use tiebeam_history::timeline::Problem;
 use tiebeam_proto::time::Time;
 
 fn token_count(engine: &Engine, state: &State, test: fn(&ApiToken, Time) -> bool) -> usize {
@@ -32,6 +33,23 @@ pub(super) fn expiry_problems(engine: &Engine, state: &State) -> Vec<(&'static s
         problems.push(("permit", text));
     }
     problems
+}
+
+/// A service must not stop on the day that somebody leaves, so such a token keeps working.
+pub(super) fn leaver_problem(engine: &Engine, state: &State) -> Option<Problem> {
+    let known = state
+        .api_tokens
+        .values()
+        .filter(|it| state.is_token_of_leaver(it, engine.now_for_expiry()));
+    let names = Vec::from_iter(known.map(|it| format!("{}/{} by {}", it.user, it.name, it.issuer)));
+    let text = |which: String| {
+        format!(
+            "API tokens whose issuer may no longer make them: {which}. Replace and revoke them; \
+             see token_list"
+        )
+    };
+    let problem = Problem::new("api_token_leaver", text(names.len().to_string()));
+    (!names.is_empty()).then(|| problem.for_administrators(text(names.join(", "))))
 }
 
 pub(super) fn add_gauges(engine: &Engine, state: &State, gauges: &mut Gauges) {

@@ -160,6 +160,7 @@ pub fn cluster_problems(engine: &Engine) -> Vec<Problem> {
     expiry::expiry_problems(engine, &state)
         .into_iter()
         .for_each(|(key, text)| add(Problem::new(key, text)));
+    expiry::leaver_problem(engine, &state).into_iter().for_each(&mut add);
     let holders = state.locks_in_doubt().count();
     if holders > 0 {
         let mut text = format!("{holders} jobs hold locks in doubt: see lock_list");
