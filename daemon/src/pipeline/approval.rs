@@ -14,22 +14,59 @@ use tiebeam_executor::job_call_admission::AdmittedJobCall;
 use tiebeam_history::cause::Exemption;
 use tiebeam_jobs::shared::freezes::{self, Subject};
 use tiebeam_jobs::shared::saved_plan_records::FIRMWARE_UPDATE;
-use tiebeam_jobs::shared::{approvals, free_permits, plan_state, ways_back};
+use tiebeam_jobs::shared::{approvals, exemptions, plan_sight, plan_state, ways_back};
 use tiebeam_proto::record::{Change, JobRecord};
-use tiebeam_proto::{ErrorCode, RpcError};
+use tiebeam_proto::{ErrorCode, RpcError, request_headers};
 use tiebeamd_front::service_trait::{AuthMethod, RpcCallContext};
 
 /// A plan is saved a moment apart from the end of its dry run.
 const USUAL_LIFETIME_MAX_US: u64 = LIFETIME_US + 60_000_000;
 
-fn free_permit(engine: &Arc<Engine>, user: &str, call: (&Declaration, &Params)) -> Option<u64> {
-    let history = DaemonJobEnvironment::new(engine.clone(), JobExecutionIdentity::default());
-    free_permits::covering(
-        &engine.applied.state(),
-        &history,
-        calling_user_and_time(engine, user),
-        call,
-    )
+fn history(engine: &Arc<Engine>) -> DaemonJobEnvironment {
+    DaemonJobEnvironment::new(engine.clone(), JobExecutionIdentity::default())
+}
+
+fn find_exemption(
+    engine: &Arc<Engine>,
+    user: &str,
+    call: (&Declaration, &Params),
+    plan: Option<&JobRecord>,
+) -> Option<Exemption> {
+    let caller = calling_user_and_time(engine, user);
+    exemptions::of_call(&engine.applied.state(), &history(engine), caller, call, plan)
+}
+
+/// Whether the user is an approver whose permits cover this request.
+pub(super) fn may_decide(engine: &Arc<Engine>, user: &str, record: &JobRecord) -> bool {
+    let caller = calling_user_and_time(engine, user);
+    plan_sight::is_within_permit(&engine.applied.state(), &history(engine), caller, record)
+}
+
+/// A hidden plan must get the refusal of an absent one, and no job.
+fn check_sight(
+    engine: &Arc<Engine>,
+    state: &State,
+    call: &AdmittedJobCall,
+) -> Result<(), RpcError> {
+    let names = [approvals::GRANT, approvals::REJECT, approvals::REQUEST];
+    let id = call.params.get("plan").and_then(Value::as_str);
+    let Some(id) = id.filter(|_| names.contains(&call.declaration.name)) else { return Ok(()) };
+    let viewer = engine.job_visibility_for_user(&call.user);
+    let caller = calling_user_and_time(engine, &call.user);
+    let found = plan_sight::find(state, &history(engine), (&viewer, caller), id);
+    found.map(drop).ok_or_else(|| plan_sight::unknown_plan(id))
+}
+
+/// Revoking the token must not let its issuer approve what it has planned.
+fn note_token_issuer(state: &State, call: &mut AdmittedJobCall) {
+    let name = request_headers::token_name(&call.request.headers);
+    let own =
+        state.api_tokens.values().filter(|it| it.user == call.user && Some(&*it.name) == name);
+    if let Some(issuer) = own.max_by_key(|it| it.created).map(|it| it.issuer.clone()) {
+        Arc::make_mut(&mut call.request)
+            .headers
+            .insert(request_headers::TOKEN_ISSUER.into(), issuer);
+    }
 }
 
 /// A permit becomes the call's only right. State checks that right at the submission, at the start
@@ -54,12 +91,16 @@ pub(super) fn check(
     call: &mut AdmittedJobCall,
 ) -> Result<(), RpcError> {
     let state = engine.applied.state();
+    if call.kwargs.dry_run {
+        note_token_issuer(&state, call);
+    }
     if approvals::group(&state.config).is_none()
         || call.kwargs.dry_run
         || call.declaration.kind == tiebeam_proto::Kind::Read
     {
         return Ok(());
     }
+    check_sight(engine, &state, call)?;
     let job = (call.declaration, &call.params);
     let plan = call.kwargs.plan.as_deref().and_then(|id| state.open_plan(id));
     let is_local =
@@ -68,17 +109,31 @@ pub(super) fn check(
         match approvals::check_call(&state, job, &call.kwargs, &call.user, call.submitted) {
             Ok(()) if plan.is_some_and(|plan| plan.approved_by.is_some()) => return Ok(()),
             Ok(()) if !approvals::is_free_job(&state.config, job.0.name) => return Ok(()),
-            _ if is_local && call.user == "root" => Exemption::Root,
+            _ if is_local && call.user == "root" => find_exemption(engine, "root", job, None)
+                .filter(|it| *it == Exemption::FreePaths)
+                .unwrap_or(Exemption::Root),
             Ok(()) => Exemption::FreeJob,
             // The retry of a call that has become a job starts nothing.
             Err(_) if call.existing_job_id(&state).is_some() => return Ok(()),
             Err(refusal) => {
-                let Some(id) = free_permit(engine, &call.user, job) else {
+                let plan =
+                    call.controls.plan.as_ref().and_then(|it| engine.job_record(&it.id).ok()?);
+                let plan = plan.as_ref().map(|(record, _)| &**record);
+                let Some(exemption) = find_exemption(engine, &call.user, job, plan) else {
                     let path = audited_path(job.0, &call.params);
                     Origin::Client(context).audit_denial(engine, &call.user, job.0.name, path);
-                    return Err(refusal);
+                    // No approval makes up for a missing right.
+                    let checked = (job.0.state_check)(
+                        &state,
+                        calling_user_and_time(engine, &call.user),
+                        job.1,
+                    );
+                    return Err(checked
+                        .err()
+                        .filter(|it| it.code == ErrorCode::Forbidden)
+                        .unwrap_or(refusal));
                 };
-                Exemption::Permit(id)
+                exemption
             }
         };
     exempt(call, exemption);
@@ -103,7 +158,7 @@ pub(super) fn check_not_frozen(
     let changes =
         plan.and_then(|it| Vec::<Change>::deserialize(&it["diff"]).ok()).unwrap_or_default();
     let subjects = [Subject::Job(call.declaration.name), Subject::Changes(&changes)];
-    let history = DaemonJobEnvironment::new(engine.clone(), JobExecutionIdentity::default());
+    let history = history(engine);
     let job = (call.declaration.name, &call.params);
     let passes = |freeze: &_| ways_back::passes(state, &history, job, freeze, &changes);
     match freezes::refusal(state, &subjects, (&call.user, call.submitted), passes) {
@@ -166,10 +221,12 @@ pub fn add_plan_fields(engine: &Arc<Engine>, info: &mut Value, record: &JobRecor
                 // Only a running update finds out whether a permit has all its devices.
                 approvals::is_free(&state.config, job, &record.user, params)
                     || job.name != FIRMWARE_UPDATE
-                        && free_permit(engine, &record.user, (job, params)).is_some()
+                        && find_exemption(engine, &record.user, (job, params), Some(record))
+                            .is_some()
             });
     info["open_plan"] = json!({
-        "approvers": approvers, "approved_by": plan.approved_by, "free": is_free,
+        "approvers": approvers.filter(|_| state.service_team(&record.user).is_none()),
+        "approved_by": plan.approved_by, "free": is_free,
         "expires": plan.until, "stale": plan_state::stale_path(&state, record),
         "equal": equal_plans(engine, &state, plan, record),
     });

@@ -23,12 +23,28 @@ type ScannedHistoryRecord = Option<(Arc<JobRecord>, bool)>;
 /// `unknown_job_id` for both a hidden and a nonexistent job. A user who may see all jobs gets
 /// `internal` if the record may be in a gap or a damaged part of the history.
 pub fn visible_job_record(
-    engine: &Engine,
+    engine: &Arc<Engine>,
     user: &str,
     id: &str,
 ) -> Result<(Arc<JobRecord>, bool), RpcError> {
     let viewer = engine.job_visibility_for_user(user);
-    let (record, ended) = hide_job_unless_visible(&viewer, id, engine.job_record(id))?;
+    let found = engine.job_record(id);
+    if let Ok(Some((record, ended))) = &found
+        && !viewer.can_see(record)
+        && super::approval::may_decide(engine, user, record)
+    {
+        let mut shown = redactor_for(engine, user).shared_record(&viewer, record.clone());
+        // An administrator's warnings may quote templates, which read other paths too.
+        let warnings = &mut Arc::make_mut(&mut shown).result.result_warnings;
+        if !warnings.is_empty() {
+            *warnings = vec![format!(
+                "the plan has {} warnings, which only its author and auditors see",
+                warnings.len()
+            )];
+        }
+        return Ok((shown, *ended));
+    }
+    let (record, ended) = hide_job_unless_visible(&viewer, id, found)?;
     Ok((redact_shared(engine, user, record), ended))
 }
 

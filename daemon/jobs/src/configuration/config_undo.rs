@@ -6,6 +6,7 @@ use super::rollback_writes::{self, missing_rights_reason};
 use crate::configuration::rollback_rules;
 use crate::framework::error::list_some;
 use crate::framework::params::params;
+use crate::shared::changed_paths::{members, value_leaves};
 use crate::shared::config_path_permits::{covering_permits, permitted_paths};
 use crate::shared::template_changes::{
     changed_templates, check_files_are_free, retract_files, with_config,
@@ -13,7 +14,7 @@ use crate::shared::template_changes::{
 use crate::shared::undone_marks::{take_back_plain, undoable_changes};
 use crate::shared::{permit_changes, secret_marks};
 use crate::{Job, JobError, Run};
-use serde_json::{Map, Value};
+use serde_json::Value;
 use std::collections::BTreeSet;
 use tiebeam_core::config::path::{path, without_descendants};
 use tiebeam_core::job::declaration::Declaration;
@@ -197,11 +198,6 @@ fn restore_owned_permits(run: &Run, trees: [&ConfigTree; 2]) -> Result<(), JobEr
     before.difference(&after).try_for_each(|at| run.set_config(at, "".into()))
 }
 
-/// The members of a map below `app`. In other sections, and as a secret, a map is one value.
-fn members<'a>(at: &ConfigPath, value: Option<&'a Value>) -> Option<&'a Map<String, Value>> {
-    value.filter(|it| at.section() == "app" && !is_hidden_secret(it))?.as_object()
-}
-
 struct Undo<'a> {
     run: &'a Run,
     /// The secrets that can be put back.
@@ -262,25 +258,11 @@ impl Undo<'_> {
     }
 }
 
-/// What an undo locks, and what a permit must cover. A first value also adds the maps above it, but
-/// those are nobody's.
+/// What an undo locks, and what a permit must cover.
 pub(super) fn changed_leaves(changes: &[Change]) -> Vec<ConfigPath> {
-    fn collect(at: ConfigPath, value: Option<&Value>, leaves: &mut Vec<ConfigPath>) {
-        match members(&at, value).filter(|it| !it.is_empty()) {
-            Some(map) => {
-                map.iter().for_each(|(name, it)| collect(at.child(name), Some(it), leaves))
-            }
-            None => leaves.push(at),
-        }
-    }
     let mut leaves = paths_to_revert(changes);
     leaves.retain(|at| !["app", config::sections::DEFINITIONS].contains(&at.section()));
-    for change in changes {
-        let at = ConfigPath::from_unchecked(&change.path);
-        if at.section() == "app" {
-            collect(at, change.old.as_ref().xor(change.value.as_ref()), &mut leaves);
-        }
-    }
+    leaves.extend(value_leaves(changes));
     leaves
 }
 

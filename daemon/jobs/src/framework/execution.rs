@@ -6,6 +6,7 @@ use crate::shared::{
     approvals, config_path_permits, free_permits, freezes, leavers, plugin_job_execution, sign_on,
     token_rule,
 };
+use crate::shared::{exemptions, owners};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -22,8 +23,10 @@ pub async fn run_job_and_build_commit_plan(
     run: Run,
     dry_run: bool,
 ) -> JobFunctionResult {
-    if let Err(frozen) = freezes::check_job(&job.declaration, &run, dry_run) {
-        return run.into_plan(Err(frozen), dry_run);
+    let admitted = owners::check_job(&job.declaration, &run)
+        .and_then(|()| freezes::check_job(&job.declaration, &run, dry_run));
+    if let Err(refusal) = admitted {
+        return run.into_plan(Err(refusal), dry_run);
     }
     let saves_targets = dry_run && job.declaration.kind == Kind::Act;
     if !saves_targets {
@@ -38,6 +41,7 @@ pub async fn run_job_and_build_commit_plan(
         let mut rollout = None;
         if dry_run && result.is_ok() && job.declaration.kind == Kind::Modify {
             rollout = Box::pin(preview_rollouts(&run, job.declaration.name)).await;
+            Box::pin(leavers::warn_of_revealed_secrets(&run)).await;
         }
         // An unchanged file would confirm the guess of a secret.
         if run.is_unrecorded {
@@ -104,6 +108,7 @@ pub(crate) fn review_changes(job: &Job, run: &Run) -> Result<(), JobError> {
     }
     if has_changed("groups") && !is_revert() {
         sign_on::check_mapped_groups_stay(run)?;
+        owners::review_groups(run)?;
     }
     if (has_changed("settings") || has_changed("users")) && !is_revert() {
         approvals::review_writes(run)?;
@@ -111,10 +116,12 @@ pub(crate) fn review_changes(job: &Job, run: &Run) -> Result<(), JobError> {
     if job.declaration.kind != Kind::Read && !is_revert() {
         free_permits::review_writes(run)?;
     }
+    exemptions::review_writes(run, &job.declaration)?;
     if has_changed("app") {
         config_path_permits::check_size_limits(run, &job.declaration)?;
     }
     if has_changed("users") {
+        owners::review_users(run)?;
         leavers::warn_of_what_stops(run);
     }
     Ok(())

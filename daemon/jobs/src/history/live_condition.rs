@@ -136,7 +136,10 @@ pub(super) fn needs_approval(run: &Run, user: &str, job: &str, path: Option<&str
         user,
         run.clock().now(),
     );
-    call.is_err() && state.authorize(user, &rights).is_ok()
+    call.is_err()
+        && state.authorize(user, &rights).is_ok()
+        && crate::shared::exemptions::of_call(&state, run.history(), caller, (job, &params), None)
+            .is_none()
 }
 
 pub(super) fn has_lapsed(run: &Run, subject: &Subject) -> bool {

@@ -2,6 +2,7 @@
 
 use crate::framework::params::params;
 use crate::shared::approvals::{self, GRANT};
+use crate::shared::plan_sight::{self, unknown_plan};
 use crate::shared::{plan_state, saved_plan_records};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -13,8 +14,9 @@ use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_core::saved_plans::SavedDryRunPlan;
 use tiebeam_core::{State, feature_level};
+use tiebeam_proto::RpcError;
 use tiebeam_proto::record::JobRecord;
-use tiebeam_proto::{ErrorCode, RpcError};
+use tiebeam_proto::request_headers::TOKEN_ISSUER;
 
 params! { struct Args<'a> {
     /// the id of the dry run
@@ -27,8 +29,9 @@ pub(crate) static JOB: Job = Job {
         group: "jobs",
         summary: "Approve another user's plan",
         description: "`tiebeam approve ID` shows the plan, and then runs this job. You must be in \
-            the group that the setting approvals.group names, and in exaadm or auditor. An API \
-            token cannot approve. The plan's user can then apply it once. Returns `{plan, user, \
+            the group that the setting approvals.group names. Outside exaadm and auditor, one of \
+            your permits must allow the whole call. An API token cannot approve. \
+            The plan's user can then apply it once. Returns `{plan, user, \
             approved_by, expires}`.",
         params: Args::PARAMS,
         users: &[],
@@ -44,15 +47,7 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(async move { approval_grant(&run) }),
 };
 
-fn unknown_plan(id: &str) -> RpcError {
-    RpcError::new(
-        ErrorCode::UnknownJobId,
-        format!("there is no open plan {id} that you may decide on"),
-    )
-    .field("plan")
-    .hint("a plan ends when it expires or is applied; an approver is in exaadm or auditor")
-}
-
+/// Only [`find_record`] can tell whether an approver's permits cover a request.
 pub(super) fn find_plan<'a>(
     state: &'a State,
     user: &str,
@@ -61,7 +56,11 @@ pub(super) fn find_plan<'a>(
     let is_visible = |plan: &&SavedDryRunPlan| {
         Visibility::new(state, user, 0).can_see_job(&plan.user, id, || None)
     };
-    let plan = state.saved_plan(id).filter(is_visible).ok_or_else(|| unknown_plan(id))?;
+    let may_be_visible = |plan: &&SavedDryRunPlan| {
+        let group = approvals::group(&state.config);
+        is_visible(plan) || plan.id.is_some() && state.is_in_any_group(user, group.as_slice())
+    };
+    let plan = state.saved_plan(id).filter(may_be_visible).ok_or_else(|| unknown_plan(id))?;
     match state.is_plan_open(plan) {
         true => Ok(plan),
         false if *plan.user == *user => {
@@ -73,10 +72,8 @@ pub(super) fn find_plan<'a>(
 
 /// State knows a plan only by its number, and not by its whole id or by its user's account.
 pub(super) fn find_record(run: &Run, id: &str) -> Result<Arc<JobRecord>, RpcError> {
-    let record = run.history().job_record(id).filter(|record| *record.job == *id);
-    record
-        .filter(|it| run.caller_job_visibility().can_see_job(&it.user, id, || None))
-        .ok_or_else(|| unknown_plan(id))
+    let viewer = (&run.caller_job_visibility(), run.caller_and_time());
+    plan_sight::find(&run.state(), run.history(), viewer, id).ok_or_else(|| unknown_plan(id))
 }
 
 /// Why the caller may not be the second person.
@@ -93,6 +90,8 @@ fn objection(run: &Run, plan: &JobRecord) -> Option<String> {
         format!("this is your own plan; ask another member of {group}")
     } else if !state.is_in_any_group(caller, &[group]) {
         format!("only members of the group {group} approve")
+    } else if state.service_team(&plan.user).is_some() {
+        "nobody can approve for a service user, because any owner of its team can act as it".into()
     } else if saved_plan_records::is_firmware_plan(plan) {
         format!("this is a firmware plan; approve the plan of `firmware_update plan: {}`", plan.job)
     } else if run.has_api_token {
@@ -102,9 +101,13 @@ fn objection(run: &Run, plan: &JobRecord) -> Option<String> {
             "you have issued the token {}/{}, so you could act as both; ask another approver",
             token.user, token.name
         )
+    } else if plan.request.headers.get(TOKEN_ISSUER).is_some_and(|issuer| issuer == caller) {
+        "you have issued the token that made this plan, so you could act as both; ask another \
+         approver"
+            .to_owned()
     } else if api_tokens::is_behind(&plan.request) && state.may_issue_permits(caller) {
         "an API token has made this plan, and an administrator can reveal stored tokens; ask an \
-         approver who is only an auditor"
+         approver who is no administrator"
             .to_owned()
     } else {
         return None;

@@ -77,7 +77,7 @@ pub(crate) static LIST: Job = Job {
         summary: "List the open requests for an approval",
         description: "Returns `[{plan, user, name, reason, state, approved_by, expires, stale}]`, \
             oldest first. `state` is waiting or approved. `stale` is a path that has changed since \
-            the plan was made, or null. You see the plans whose jobs you may see.",
+            the plan was made, or null. You see your own plans, and those that you may decide on.",
         users: &[],
         groups: &[],
         everyone: true,
@@ -98,6 +98,9 @@ fn approval_request(run: &Run) -> Result<Value, JobError> {
     };
     if !run.caller_job_visibility().owns_job(&plan.user, id) {
         return decline("only the plan's own user can ask for its approval");
+    }
+    if state.service_team(&plan.user).is_some() {
+        return decline("nobody can approve for a service user");
     }
     if plan.approved_by.is_some() {
         return decline("the plan is approved already; for a longer life, plan again");
@@ -138,13 +141,9 @@ fn approval_reject(run: &Run) -> Result<Value, JobError> {
 
 fn approval_list(run: &Run) -> Value {
     let state = run.state();
-    let sight = run.caller_job_visibility();
     let row = |plan: &SavedDryRunPlan| {
-        let id = plan
-            .id
-            .as_deref()
-            .filter(|id| state.is_plan_open(plan) && sight.can_see_job(&plan.user, id, || None))?;
-        let record = run.history().job_record(id)?;
+        let id = plan.id.as_deref().filter(|id| find_plan(&state, run.caller(), id).is_ok())?;
+        let record = find_record(run, id).ok()?;
         Some(json!({
             "plan": id, "user": plan.user, "name": record.name, "reason": record.reason,
             "state": plan_state::describe(&state, id).0, "approved_by": plan.approved_by,

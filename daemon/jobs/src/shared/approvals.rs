@@ -39,15 +39,25 @@ pub fn is_free_job(config: &ConfigTree, name: &str) -> bool {
     strings(&setting(config, "free_jobs")).any(|free| free == name)
 }
 
+pub(crate) fn free_paths(config: &ConfigTree) -> Vec<String> {
+    strings(&setting(config, "free_paths")).map(str::to_owned).collect()
+}
+
+pub(crate) fn free_jobs(config: &ConfigTree) -> Vec<String> {
+    strings(&setting(config, "free_jobs")).map(str::to_owned).collect()
+}
+
+pub(crate) fn is_free_path(config: &ConfigTree, path: &ConfigPath) -> bool {
+    let section = config.get_by_segments(&["settings", SECTION]);
+    let list = section.and_then(|it| it.leaf_child_value("free_paths"));
+    list.into_iter()
+        .flat_map(strings)
+        .any(|free| ConfigPath::parse(free).is_ok_and(|it| it.covers(path)))
+}
+
+/// Whether the job needs no approval, whatever it touches. See [`super::exemptions`] for the rest.
 pub fn is_free(config: &ConfigTree, job: &Declaration, user: &str, params: &Params) -> bool {
     let text = |name: &str| params.get(name).and_then(Value::as_str);
-    let is_free_path = |path: &ConfigPath| {
-        strings(&setting(config, "free_paths"))
-            .any(|free| ConfigPath::parse(free).is_ok_and(|free| free.covers(path)))
-    };
-    if let Some(access) = job.values.map(|values| values(config, params)) {
-        return access.written().next().is_some() && access.written().all(is_free_path);
-    }
     match job.name {
         _ if job.kind == Kind::Read => true,
         name if super::line_readers::is_reader(config, name, params) => true,
@@ -75,6 +85,11 @@ pub fn check_call(
     let Some(group) = group(&state.config) else { return Ok(()) };
     if options.dry_run || is_free(&state.config, job, user, params) {
         return Ok(());
+    }
+    if state.service_team(user).is_some() {
+        let text = "this needs an approval, and nobody can approve for a service user";
+        let hint = "it changes only exempt paths; a pipeline for the others is an ordinary user";
+        return Err(RpcError::new(ErrorCode::Forbidden, text).field("plan").hint(hint));
     }
     let hint = match options.plan.as_deref().map(|id| (id, state.open_plan(id))) {
         Some((id, None)) => {
@@ -179,8 +194,8 @@ pub(crate) fn review_writes(run: &crate::Run) -> Result<(), crate::JobError> {
     };
     if let Some(group) = lacks_approver(&after).filter(|_| lacks_approver(&before).is_none()) {
         run.warn(format!(
-            "nobody can approve: no enabled user is both in {group} and in exaadm or auditor. \
-             Root on a node can repair that"
+            "nobody can approve beyond their own permits, because no enabled user is both in \
+             {group} and in exaadm or auditor. Root on a node can repair that"
         ));
     }
     Ok(())

@@ -1,20 +1,15 @@
 //! Permits with `free: true`. Two people have agreed on what such a permit covers, so those calls
 //! need no further approval, and one person must not make it cover more.
 
-use super::saved_plan_records::FIRMWARE_UPDATE;
 use super::template_changes::with_config;
-use super::{permit_changes, undone_marks};
-use crate::framework::environment::History;
 use crate::framework::error::list_some;
 use crate::{JobError, Run};
 use serde_json::{Value, json};
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use tiebeam_core::State;
 use tiebeam_core::access::permits::Permit;
-use tiebeam_core::job::declaration::{Caller, Declaration, Params};
-use tiebeam_core::kept_secrets::hidden_secrets;
+use tiebeam_core::job::declaration::Params;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
-use tiebeam_core::{ConfigPath, State};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::selector::Resolver;
 use tiebeam_history::cause::Exemption;
@@ -34,50 +29,6 @@ pub(crate) fn issues_one(job: &str, params: &Params) -> bool {
         "cluster_apply" => defined.any(|permit| is_set(permit.get("free"))),
         _ => false,
     }
-}
-
-/// A free permit that covers the whole call. The one with the widest limits is preferred.
-pub fn covering(
-    state: &State,
-    history: &dyn History,
-    caller: Caller<'_>,
-    (job, params): (&Declaration, &Params),
-) -> Option<u64> {
-    let scope = crate::rights_with_permit_scope(state, caller, job, params).scope?;
-    // The paths of an undo are not among its parameters.
-    let undone = match job.name {
-        "config_undo" => Some(history.record_of_revision(params.get("revision")?.as_u64()?).ok()??),
-        _ => None,
-    };
-    if undone.as_deref().is_some_and(|it| !permit_changes::of_record(it).is_empty()) {
-        return None;
-    }
-    let changes = undone.as_deref().map(undone_marks::undoable_changes).unwrap_or_default();
-    // Nobody who has agreed to a permit for an undo has agreed to old secrets.
-    let [old, new] = [|it: &Change| it.old.clone(), |it: &Change| it.value.clone()].map(|side| {
-        let values = Vec::from_iter(changes.iter().filter_map(side));
-        let secrets = values.iter().flat_map(|it| hidden_secrets(ConfigPath::root(), it));
-        BTreeSet::from_iter(secrets.map(|(_, digest)| digest.to_owned()))
-    });
-    if params.get("secrets") != Some(&Value::Bool(false)) && !old.is_subset(&new) {
-        return None;
-    }
-    let own = state.valid_user_permits(caller.user, caller.now).filter(|(id, permit)| {
-        permit.free
-            && scope.permits.contains(id)
-            && changes
-                .iter()
-                .all(|change| permit.paths.iter().any(|path| covers(path, &change.path)))
-    });
-    // The scope of an update is known only from its plan, and the job may use no other permit.
-    let whole = (job.name == FIRMWARE_UPDATE)
-        .then(|| crate::permits_for_whole_update(state, history, caller, params))
-        .flatten();
-    let limits = |(id, permit): &(&u64, &Permit)| {
-        let lacks_devices = whole.as_ref().is_some_and(|whole| !whole.contains(id));
-        (lacks_devices, permit.uses.is_some(), permit.bytes_max.map(Reverse))
-    };
-    own.min_by_key(limits).map(|(id, _)| *id)
 }
 
 impl Run {

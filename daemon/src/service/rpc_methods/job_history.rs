@@ -99,7 +99,7 @@ async fn job_history(
 /// filter is replaced by the device's canonical name, and a parent job in the filter narrows the
 /// search to that job's user and time span.
 pub(super) fn select_for_user(
-    engine: &Engine,
+    engine: &Arc<Engine>,
     user: &str,
     mut request: HistorySearchRequest,
 ) -> Result<PagedHistorySearch, RpcError> {

@@ -354,7 +354,7 @@ fn cached_volatile_result(
 }
 
 fn job_finished(
-    engine: &Engine,
+    engine: &Arc<Engine>,
     call: &RpcCallContext,
     a: &RpcArguments,
 ) -> Result<Value, RpcError> {
