@@ -88,7 +88,10 @@ pub fn declared_order(job: &JobDescription) -> Vec<&String> {
 /// or of `master_change`. Other jobs that act must not take a stray word as an optional parameter.
 pub fn positional(job: &JobDescription) -> Vec<&str> {
     let all = schema(job)["x-order"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    let is_required = |name: &&str| job.parameters.get(*name).is_some_and(|it| it.mandatory);
+    let is_required = |name: &&str| {
+        job.parameters.get(*name).is_some_and(|it| it.mandatory)
+            || schema(job)["properties"][*name]["x-bare"] == true
+    };
     match Vec::from_iter(all.clone().filter(is_required)) {
         none if none.is_empty() && (job.kind == "read" || job.name == "master_change") => {
             all.take(1).collect()

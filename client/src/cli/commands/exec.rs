@@ -81,16 +81,18 @@ pub(super) fn run_and_wait(
     // Ctrl-C must still end the program while a parameter is read from the terminal.
     let interrupt = std::cell::LazyCell::new(CtrlCHandler::install);
     let may_follow = !session.screen.json && !options.dry_run && options.not_before.is_none();
-    let (result, may_have_lines) = invocation.submit(session, |client, name, params| {
+    let may_have_lines = std::cell::Cell::new(false);
+    let result = invocation.submit_or_ask(session, |client, name, params, start| {
         std::cell::LazyCell::force(&interrupt);
-        let may_have_lines = may_follow && name == "device_run";
+        may_have_lines.set(may_follow && name == "device_run");
         let wait = match name {
             "cluster_key_rotate" | "cert_rotate" => ROTATION_WAIT,
-            _ if may_have_lines => machine_lines::POLL_INTERVAL,
+            _ if may_have_lines.get() => machine_lines::POLL_INTERVAL,
             _ => INITIAL_WAIT,
         };
-        Ok((client.exec_within(name, params, &options, wait)?, may_have_lines))
+        client.exec_within(name, params, start, wait)
     })?;
+    let may_have_lines = may_have_lines.get();
     let (client, job) = (session.client()?, result.result_jobid.clone());
     let has_lines =
         may_have_lines && machine_lines::reads_lines(&client, &job, &interrupt).unwrap_or(false);

@@ -11,8 +11,9 @@ use crate::cli::session::CliSession;
 use crate::{Error, ErrorCode, StartOptions, blocking};
 use clap::Args;
 use serde_json::Value;
+use std::cell::RefCell;
 use std::time::Duration;
-use tiebeam_proto::RpcError;
+use tiebeam_proto::{ResultObject, RpcError};
 
 /// A job's name, parameters and start options, as given on the command line.
 #[derive(Args, Clone, Debug, Default)]
@@ -56,6 +57,10 @@ pub struct JobInvocationArgs {
     /// Apply exactly the plan that the dry run with this id made
     #[arg(long, value_name = "ID")]
     pub plan: Option<String>,
+    /// Ask for an approval, and wait for it; the exit status is 1 after a no, and 5 after TIME
+    #[arg(long, value_name = "TIME", value_parser = time_parsing::parse_seconds)]
+    #[arg(conflicts_with = "dry_run")]
+    pub wait_for_approval: Option<Duration>,
     /// A parameter that was written as `--name value`
     #[arg(long = "param", value_name = "NAME=VALUE", hide = true)]
     pub flags: Vec<String>,
@@ -109,6 +114,38 @@ impl JobInvocationArgs {
             job_params::merge_params(&mut parameters, job_params::parse_json_params(json)?)?;
         }
         Ok(parameters)
+    }
+
+    /// As [`Self::submit`], and asks for an approval if the job needs one. `send` need not wait for
+    /// the job's end.
+    ///
+    /// # Errors
+    /// As there, or the approval is missing.
+    pub fn submit_or_ask(
+        &self,
+        session: &mut CliSession,
+        send: impl Fn(&blocking::Client, &str, Value, &StartOptions) -> Result<ResultObject, Error>,
+    ) -> Result<ResultObject, CliError> {
+        let options = self.start_options();
+        // Standard input can be read only once.
+        let sent = RefCell::new(None::<(String, Value)>);
+        let run = |session: &mut CliSession, start: &StartOptions| {
+            let known = sent.borrow().clone();
+            let Some((name, params)) = known else {
+                return self.submit(session, |client, name, params| {
+                    sent.replace(Some((name.to_owned(), params.clone())));
+                    send(client, name, params, start)
+                });
+            };
+            Ok(match start.dry_run {
+                true => session.client()?.exec(&name, params, start)?.0,
+                false => send(&session.client()?, &name, params, start)?,
+            })
+        };
+        match options.plan.is_some() {
+            true => run(session, &options),
+            false => super::next_step::run_or_ask(session, (&options, self.wait_for_approval), run),
+        }
     }
 
     /// Calls `send` with the job's name and parameters. The cluster's list of jobs is fetched only

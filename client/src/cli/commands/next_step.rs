@@ -120,12 +120,21 @@ fn approved_plans(info: &Value) -> Vec<String> {
     approved.filter_map(plan_id).collect()
 }
 
-/// Runs a change that its user has confirmed. If the two-person rule refuses it, this applies the
-/// caller's equal approved plan. Without one the command fails, and names an equal request or makes
-/// one. The plan of `options`, if there is one, is the only one that is asked for.
+/// Other jobs may have an effect outside their diff, such as a permit or a command.
+fn changes_nothing(info: &Value, planned: &ResultObject) -> bool {
+    let plan = planned.result_plan.as_ref().unwrap_or(&Value::Null);
+    info["name"].as_str().is_some_and(|name| name.starts_with("config_"))
+        && plan["diff"] == json!([])
+        && plan["effects"].is_null()
+}
+
+/// Runs a change that its user has confirmed. If the two-person rule refuses it, this applies its
+/// plan if that is exempt, or else the caller's equal approved one. Without one it names an equal
+/// request or makes one, and fails unless the approval comes within the `wait`.
+/// The plan of `options`, if there is one, is the only one that is asked for.
 pub(super) fn run_or_ask(
     session: &mut CliSession,
-    options: &StartOptions,
+    (options, wait): (&StartOptions, Option<Duration>),
     run: impl Fn(&mut CliSession, &StartOptions) -> Result<ResultObject, CliError>,
 ) -> Result<ResultObject, CliError> {
     let refusal = match run(session, options) {
@@ -139,17 +148,35 @@ pub(super) fn run_or_ask(
         return Err(refusal);
     }
     // The request is needed now, also if the change is deferred.
-    let preview = StartOptions { dry_run: true, not_before: None, ..options.clone() };
+    let preview =
+        StartOptions { dry_run: true, not_before: None, request_id: None, ..options.clone() };
     let planned = run(session, &preview)?;
-    if planned.result_plan.as_ref().is_some_and(|plan| plan["diff"] == json!([])) {
+    if planned.result_code != 0 {
         return Ok(planned);
     }
     let info = session.client()?.info(&planned.result_jobid)?;
-    for plan in approved_plans(&info) {
+    if info["open_plan"].is_null() {
+        return Err(refusal);
+    }
+    let exempt = (info["open_plan"]["free"] == true).then(|| planned.result_jobid.clone());
+    if exempt.is_none() && changes_nothing(&info, &planned) {
+        return Ok(planned);
+    }
+    for plan in exempt.into_iter().chain(approved_plans(&info)) {
         match run(session, &StartOptions { plan: Some(plan), ..options.clone() }) {
             Err(CliError::Call(error)) if error.field() == Some("plan") => {}
             ended => return ended,
         }
+    }
+    if !info["open_plan"]["approvers"].is_string() {
+        return Err(refusal);
+    }
+    if wait.is_some() {
+        let Some(plan) = reuse_and_wait(session, &planned.result_jobid, wait)? else {
+            let text = "nobody has decided on the plan in time".to_owned();
+            return Err(CliError::Unfinished(text));
+        };
+        return run(session, &StartOptions { plan: Some(plan), ..options.clone() });
     }
     let waiting = equal_requests(&info).into_iter().find(|row| row["approved_by"].is_null());
     let id = waiting.and_then(plan_id).unwrap_or(planned.result_jobid);

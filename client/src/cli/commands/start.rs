@@ -6,6 +6,7 @@ use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::output_settings::OutputSettings;
 use crate::cli::session::CliSession;
+use crate::{Error, ResultObject};
 use serde_json::json;
 
 /// Start a job and print its id, without waiting
@@ -24,9 +25,13 @@ pub struct StartJobCommand {
 impl RunnableSubcommand for StartJobCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let options = self.invocation.start_options();
-        let job = self
-            .invocation
-            .submit(session, |client, name, params| client.start(name, params, &options))?;
+        let started = self.invocation.submit_or_ask(session, |client, name, params, start| {
+            Ok(ResultObject::unfinished(&client.start(name, params, start)?))
+        })?;
+        if started.outcome().is_some() && started.result_code != 0 {
+            return Err(Error::Job(Box::new(started)).into());
+        }
+        let job = started.result_jobid;
         session.print(&render_job_id(&job, &session.screen))?;
         super::exec::warn_of_freeze(&session.client()?, &job, &options);
         Ok(CliExitStatus::Ok)

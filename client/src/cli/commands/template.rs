@@ -1,7 +1,7 @@
 //! `tiebeam template set`: creates or replaces a template from a local YAML file.
 
+use super::config::ConfigWriteCliArgs;
 use super::config::set::render_change_diff;
-use super::config::{ConfigWriteCliArgs, run_job};
 use super::next_step::{self, Intent};
 use super::subcommand_trait::RunnableSubcommand;
 use super::template_file::read_template;
@@ -85,8 +85,7 @@ impl RunnableSubcommand for ConfigFileTemplateCommand {
             ConfigFileTemplateSubcommand::Servers(command) => return command.run(session),
         };
         let params = read_template(&file)?;
-        let result =
-            run_job(session, "template_set", params, &options.start_options(options.dry_run))?;
+        let result = options.run(session, "template_set", &params)?;
         if options.dry_run {
             return print_preview(session, &result);
         }

@@ -33,6 +33,9 @@ pub enum CliError {
         /// A suggestion for fixing the error.
         hint: Option<String>,
     },
+    /// The command has stopped waiting.
+    #[error("{0}")]
+    Unfinished(String),
     /// A local file cannot be read or written.
     #[error("cannot {what} {}", path.display())]
     File {
@@ -73,6 +76,7 @@ impl CliError {
             CliError::Usage { .. } | CliError::File { .. } => CliExitStatus::Usage,
             CliError::Failed { .. } => CliExitStatus::JobFailed,
             CliError::Terminal { .. } => CliExitStatus::JobFailed,
+            CliError::Unfinished(_) => CliExitStatus::Unfinished,
         }
     }
 
@@ -87,6 +91,7 @@ impl CliError {
             CliError::Call(error) => error.name(),
             CliError::Usage { .. } => "usage",
             CliError::Failed { .. } => "failed",
+            CliError::Unfinished(_) => "unfinished",
             CliError::File { .. } => "unreadable_file",
             CliError::Terminal { .. } => "terminal",
         }

@@ -7,7 +7,6 @@ use super::config::{ConfigWriteCliArgs, print_new_revision};
 use super::next_step::{self, Intent};
 use super::subcommand_trait::RunnableSubcommand;
 use crate::StartOptions;
-use crate::cli::args::time_parsing;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff::render_config_diff;
 use crate::cli::output::exit_status::CliExitStatus;
@@ -17,7 +16,6 @@ use crate::cli::session::CliSession;
 use files::Definition;
 use serde_json::{Value, json};
 use std::path::PathBuf;
-use std::time::Duration;
 use tiebeam_proto::ResultObject;
 use tiebeam_proto::limits::{CALL_BYTES_MAX, REASON_BYTES_MAX};
 
@@ -66,10 +64,6 @@ enum Below {
         /// Apply the plan that --dry-run has made of the same files, without a question
         #[arg(long, value_name = "ID", conflicts_with = "dry_run")]
         plan: Option<String>,
-        /// Ask for an approval, and wait for it; the exit status is 1 after a no, and 5 after TIME
-        #[arg(long, value_name = "TIME", value_parser = time_parsing::parse_seconds)]
-        #[arg(conflicts_with = "dry_run")]
-        wait_for_approval: Option<Duration>,
     },
 }
 
@@ -195,7 +189,6 @@ fn apply(
     call: &Call,
     options: &ConfigWriteCliArgs,
     yes: bool,
-    patience: Option<Duration>,
 ) -> Result<CliExitStatus, CliError> {
     let planned = call.run(session, "cluster_apply", &options.start_options(true))?;
     let all = &planned.result_plan.as_ref().unwrap_or(&Value::Null)["diff"];
@@ -225,7 +218,7 @@ fn apply(
             return Ok(CliExitStatus::JobFailed);
         }
     }
-    match next_step::reuse_and_wait(session, &planned.result_jobid, patience)? {
+    match next_step::reuse_and_wait(session, &planned.result_jobid, options.wait_for_approval)? {
         Some(result_jobid) => {
             apply_plan(session, call, options, &ResultObject { result_jobid, ..planned }, yes)
         }
@@ -242,7 +235,7 @@ fn apply_plan(
 ) -> Result<CliExitStatus, CliError> {
     let plan = Some(planned.result_jobid.clone());
     let start = StartOptions { plan, ..options.start_options(false) };
-    let mut result = next_step::run_or_ask(session, &start, |session, start| {
+    let mut result = next_step::run_or_ask(session, (&start, None), |session, start| {
         call.run(session, "cluster_apply", start)
     })?;
     result.result_warnings.retain(|warning| !planned.result_warnings.contains(warning));
@@ -270,20 +263,20 @@ impl RunnableSubcommand for ClusterCommand {
                 let call = Call::read(&sources, session)?;
                 diff(session, &call, check_templates)
             }
-            Below::Apply { sources, mut options, plan: Some(id), wait_for_approval, .. } => {
+            Below::Apply { sources, mut options, plan: Some(id), .. } => {
                 let call = Call::read(&sources, session)?;
                 let client = session.client()?;
                 let reason = client.info(&id)?["reason"].as_str().map(str::to_owned);
                 options.reason = options.reason.or(reason);
                 let planned = client.result(&id)?;
-                match next_step::wait_for_approval(session, &id, wait_for_approval)? {
+                match next_step::wait_for_approval(session, &id, options.wait_for_approval)? {
                     Some(_) => apply_plan(session, &call, &options, &planned, true),
                     None => Ok(CliExitStatus::Unfinished),
                 }
             }
-            Below::Apply { sources, options, yes, plan: None, wait_for_approval } => {
+            Below::Apply { sources, options, yes, plan: None } => {
                 let call = Call::read(&sources, session)?;
-                apply(session, &call, &options, yes, wait_for_approval)
+                apply(session, &call, &options, yes)
             }
         }
     }

@@ -4,8 +4,7 @@
 use super::preview::{self, diff_of};
 use super::preview_and_apply::confirm_diff;
 use super::secret_flags::SecretFlags;
-use super::{ConfigWriteCliArgs, conflict_error, params_without_nulls, run_job};
-use crate::cli::commands::next_step;
+use super::{ConfigWriteCliArgs, conflict_error, params_without_nulls};
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff::render_config_diff;
 use crate::cli::output::exit_status::CliExitStatus;
@@ -106,11 +105,7 @@ impl LargeImport<'_> {
                 return Err(conflict_error(&text, "repeat the command to see the new diff"));
             }
         }
-        let mut result = next_step::run_or_ask(
-            session,
-            &self.options.start_options(false),
-            |session, start| run_job(session, JOB, piece.params.clone(), start),
-        )?;
+        let mut result = self.options.run(session, JOB, &piece.params)?;
         result.result_output = None;
         Ok(result)
     }

@@ -94,6 +94,10 @@ pub(super) struct ConfigWriteCliArgs {
     /// Begin at this time: 2026-11-22T01:00:00+01:00
     #[arg(long, value_name = "TIME")]
     pub(super) not_before: Option<String>,
+    /// Ask for an approval, and wait for it; the exit status is 1 after a no, and 5 after TIME
+    #[arg(long, value_name = "TIME", value_parser = time_parsing::parse_seconds)]
+    #[arg(conflicts_with = "dry_run")]
+    pub(super) wait_for_approval: Option<Duration>,
 }
 
 impl ConfigWriteCliArgs {
@@ -108,6 +112,19 @@ impl ConfigWriteCliArgs {
             dry_run,
             ..StartOptions::default()
         }
+    }
+
+    /// Runs the job, or its dry run, and asks for an approval if it needs one.
+    pub(super) fn run(
+        &self,
+        session: &mut CliSession,
+        job: &str,
+        params: &Value,
+    ) -> Result<ResultObject, CliError> {
+        let options = (&self.start_options(self.dry_run), self.wait_for_approval);
+        super::next_step::run_or_ask(session, options, |session, start| {
+            run_job(session, job, params.clone(), start)
+        })
     }
 
     /// With `--wait`, waits for the change's rollouts and names them on standard error.

@@ -158,10 +158,7 @@ fn apply_change(
     params: Value,
     options: &ConfigWriteCliArgs,
 ) -> Result<CliExitStatus, CliError> {
-    let result =
-        next_step::run_or_ask(session, &options.start_options(false), |session, start| {
-            run_job(session, job, params.clone(), start)
-        })?;
+    let result = options.run(session, job, &params)?;
     session.print_result(&set::render_change_diff(&result, &session.screen))?;
     print_new_revision(session, &result);
     options.wait_for_rollouts(session, &result)

@@ -2,7 +2,7 @@
 
 use super::preview_and_apply::confirm_diff;
 use super::secret_flags::{self, SecretFlags};
-use super::{params_without_nulls, print_new_revision, run_job};
+use super::{params_without_nulls, print_new_revision};
 use crate::cli::args::file_placeholders::{WithoutLineEnd, expand_file_placeholders};
 use crate::cli::args::job_params::{self, CliJobParamValue};
 use crate::cli::commands::next_step::{self, Intent};
@@ -187,18 +187,10 @@ impl ConfigSetCommand {
         secret_flags::narrow(&mut self.flags.secret, &self.path);
         self.flags.needs_paths = value.is_object() || value.is_array();
         self.flags.may_remove = self.yes || can_ask();
-        let options = self.options.start_options(self.options.dry_run);
         let result = self.flags.answer(session, |session, answers| {
             let params = answers.add_to(params.clone());
             self.confirm_removals(session, &params)?;
-            let set = |session: &mut CliSession, start: &StartOptions| {
-                run_job(session, "config_set", params.clone(), start)
-            };
-            // A request is a record, which must not get a value that nobody has said is safe there.
-            match self.flags.secret.is_empty() {
-                true => set(session, &options),
-                false => next_step::run_or_ask(session, &options, set),
-            }
+            self.options.run(session, "config_set", &params)
         });
         let result = result.map_err(|error| match error {
             CliError::Call(Error::Rpc(error))
