@@ -7,6 +7,7 @@
 mod api_tokens;
 mod costly;
 mod job_rows;
+mod owners;
 mod teams;
 
 use super::principals::{AccessLevel, PrincipalFixture, TestPrincipal, job_exec_params};

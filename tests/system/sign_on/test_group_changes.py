@@ -240,3 +240,22 @@ def test_problems_name_a_deferred_job_that_a_lost_group_stops(cluster, directory
     wait_for_mark(cluster, name, "additional_groups")
     assert job in named_problems(cluster)
     assert "has changed since the call" in cluster.result(job).description
+
+
+def test_an_owner_whose_group_is_briefly_missing_has_not_left(cluster, directory):
+    cluster.output("group_create", groupname="shop")
+    cluster.output("permit_issue", to="group:shop", may=["team", "owner"], paths=["app/shop"])
+    groups = {"shop": group_dn("ops"), "exausers": group_dn("staff")}
+    cluster.output("user_ldap_set", directory.settings(recheck_s=5, groups=groups))
+    name = directory.person("ops", "staff")
+    with with_token(cluster, log_in(cluster, name, directory.password)) as dana:
+        dana.exec("user_create", {"username": "shop.cart", "team": "shop"})
+        dana.exec("token_create", {"username": "shop.cart", "name": "servers"})
+    directory.rename_group("ops", "operations")
+    cluster.output("user_ldap_set", directory.settings(recheck_s=6, groups=groups))
+    assert wait_for_mark(cluster, name, "suspended") == ["shop"]
+    assert not cluster.exec("token_list").warnings
+    directory.rename_group("operations", "ops")
+    directory.move(name, "ops")
+    cluster.output("user_ldap_set", directory.settings(recheck_s=5, groups=groups))
+    wait_for("the leaver's token", lambda: "shop.cart/servers" in named_problems(cluster))

@@ -49,6 +49,7 @@ def test_an_older_permit_gains_only_sight_and_a_revert(old_cluster):
     assert not team.dana.run("schedule_pause", name="nightly").ok
     team.dana.refusal("cluster_apply", definition=team.definition(port=4))
     team.dana.run("config_revert", job_id=waiting).check()
+    team.dana.refusal("user_create", username=f"{team.name}.cart", team=team.name)
 
     issue(cluster, team.holder, *MAY, paths=[team.path])
     team.dana.run("schedule_pause", name="nightly").check()

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tiebeam_tests::{Login, Options, TestNode};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Answer {
+pub(super) enum Answer {
     /// The call has a result. For a list, that has the pipeline's entry.
     Ran,
     Forbidden,
@@ -30,18 +30,18 @@ fn row(right: &'static str, call: (&'static str, Value), shows: &str, others: An
     Row { right, call, shows: shows.to_owned(), answers: [Ran, others, others] }
 }
 
-fn exec(job: &str, params: Value) -> (&'static str, Value) {
+pub(super) fn exec(job: &str, params: Value) -> (&'static str, Value) {
     ("job_exec", json!([job, {"params": params}]))
 }
 
-fn answer(node: &TestNode, login: &Login, row: &Row) -> Answer {
-    match node.call(login, row.call.0, row.call.1.clone()) {
+pub(super) fn answer(node: &TestNode, login: &Login, call: &(&str, Value), shows: &str) -> Answer {
+    match node.call(login, call.0, call.1.clone()) {
         Ok(result) if result.get("result_code").is_some_and(|code| *code != 0) => Refused,
-        Ok(result) if result.to_string().contains(&row.shows) => Ran,
+        Ok(result) if result.to_string().contains(shows) => Ran,
         Ok(_) => Hidden,
         Err(error) if error["code"] == -32003 => Forbidden,
         Err(error) if error["code"] == -32004 => Hidden,
-        Err(error) => panic!("{}: {error}", row.right),
+        Err(error) => panic!("{call:?}: {error}"),
     }
 }
 
@@ -117,7 +117,8 @@ fn only_present_members_have_the_rights_of_a_team() {
     let mut wrong = Vec::new();
     for row in rows {
         // The member comes last, because a change can be confirmed or reverted only once.
-        let [former, other, member] = [2, 1, 0].map(|at| answer(&node, &callers[at], &row));
+        let [former, other, member] =
+            [2, 1, 0].map(|at| answer(&node, &callers[at], &row.call, &row.shows));
         let met = [member, other, former];
         println!("{:16}{met:?}", row.right);
         if met != row.answers {
