@@ -122,11 +122,11 @@ def test_a_large_read_is_refused_and_names_smaller_paths(cluster, team):
 
 
 def test_depth_and_bytes_max_bound_an_answer(team):
-    level = read(team.dana, path=PATH, depth=1, bytes_max=1000).check()
+    level = read(team.dana, path=PATH, depth=1, bytes_max=MIB).check()
     assert level.output == dict.fromkeys(shop(), {})
     pool = f"{PATH}/web/db/pool"
-    assert read(team.dana, path=pool, bytes_max=20).check().output == {"max-idle": 5}
-    assert read(team.dana, path=pool, bytes_max=10).cause == "too_large"
+    assert read(team.dana, path=pool, bytes_max=MIB).check().output == {"max-idle": 5}
+    assert read(team.dana, path=f"{PATH}/catalog", bytes_max=MIB).cause == "too_large"
 
 
 def test_pieces_follow_each_other(team):
@@ -213,11 +213,14 @@ def test_find_confirms_no_old_value_of_a_secret_to_a_member(cluster, other, shap
 
 def test_a_refusal_by_size_tells_a_member_nothing_of_an_old_value_of_a_secret(cluster, other):
     path = f"{other.path}/logins"
-    old = other.ci.config_set(path, {"hidden-name": "x" * 777}).revision
+    old = other.ci.config_set(path, {"hidden-name": "x" * 400_000, "b": "y" * 300_000}).revision
     cluster.client.config_delete(path)
     other.ci.config_set(path, "second", secret=True)
     assert read(other.dana, path=path, revision=old).output == {"secret": "withheld"}
-    assert "hidden-name" not in read(other.dana, path=path, revision=old, bytes_max=99).description
+    assert (
+        "hidden-name"
+        not in read(other.dana, path=path, revision=old, bytes_max=MIB // 2).description
+    )
 
 
 def test_values_and_consul_refuse_a_large_read_but_list_its_folders(cluster, team):

@@ -4,6 +4,7 @@ use crate::framework::error::list_some;
 use crate::shared::config_path_permits::permitted_paths;
 use crate::{JobError, Run};
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use tiebeam_core::ConfigPath;
 use tiebeam_core::config::diff::{self, Difference};
 use tiebeam_core::config::size_limit::largest_of;
@@ -56,7 +57,16 @@ impl Run {
                     sides.max_by_key(|it| it.size_bytes()).map(|it| &**it),
                 )
             }
-            _ => error.into(),
+            _ => {
+                let readable = BTreeSet::from_iter(self.readable_paths());
+                let mut own = Vec::from_iter(all.iter().filter(|it| it.at.is_within(&readable)));
+                own.sort_by_cached_key(|it| Reverse(it.size_bytes()));
+                let paths = Vec::from_iter(own.iter().take(NAMED_MAX).map(|it| it.at.as_str()));
+                too_large(
+                    error,
+                    (!own.is_empty()).then(|| format!(", such as {}", paths.join(", "))),
+                )
+            }
         })
     }
 
@@ -66,7 +76,8 @@ impl Run {
             let largest = largest_of(&self.state().config, self.readable_paths())
                 .filter(|(path, _)| !path.is_root() && error != TreeError::ChangeTooLarge);
             let advice = largest.map(|(path, bytes)| {
-                format!(". The largest path that you may read is {path}, with {} KiB", bytes >> 10)
+                let kib = bytes.div_ceil(1024);
+                format!(". The largest path that you may read is {path}, with {kib} KiB")
             });
             too_large(error, advice)
         })
