@@ -10,7 +10,9 @@ use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use tiebeam_proto::path::escape;
 use tiebeam_proto::record::is_hidden_secret;
-use tiebeam_proto::{FailureCause, pieces};
+use tiebeam_proto::{ErrorCode, FailureCause, pieces};
+
+const RESTARTS_MAX: usize = 3;
 
 const NAMED_SECRETS_MAX: usize = 100;
 
@@ -88,11 +90,22 @@ impl Command {
         }
     }
 
+    /// A secret that changes between two pieces can no longer be revealed at their revision.
+    fn read_until_settled(&self, session: &mut CliSession) -> Result<Value, CliError> {
+        for _ in 0..RESTARTS_MAX {
+            match self.read_one_path(session) {
+                Err(CliError::Call(Error::Rpc(error))) if error.code == ErrorCode::Conflict => {}
+                read => return read,
+            }
+        }
+        self.read_one_path(session)
+    }
+
     fn read(&self, session: &mut CliSession) -> Result<Map<String, Value>, CliError> {
         let value = if self.paths.len() > 1 {
             layers::merge(&layers::read(session, &self.paths, self.reveal)?, &self.paths)
         } else {
-            self.read_one_path(session)?
+            self.read_until_settled(session)?
         };
         let is_secret = is_hidden_secret(&value);
         match value {
