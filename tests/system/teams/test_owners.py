@@ -75,7 +75,7 @@ def test_the_transcript_of_the_manual_with_two_teams(make_cluster, tmp_path):
         assert f"{team}.cart" in shown["cluster export"]
         assert not any(f"{it}.cart" in shown["cluster export"] for it in set(teams) - {team})
     later = [it for it in cluster.client.history() if it.get("user") == "admin" and "job" in it]
-    assert max(later, key=lambda it: it["times"]["submitted"])["job"] == administered
+    assert max(later, key=lambda it: int(it["job"].split(".")[1]))["job"] == administered
 
 
 def test_a_lead_decides_only_within_her_permit(company, shop):
@@ -188,7 +188,7 @@ def test_a_service_user_never_outgrows_its_team_or_becomes_a_person(company, sho
         ("user_passwd", {"password": PASSWORD}),
     ]:
         refusal(shop.dana, job, username="shop.cart", **params)
-        with pytest.raises(tiebeam.JobError):
+        with pytest.raises(tiebeam.JobFailed):
             rule.run(job, params, username="shop.cart")
 
     output(company.cluster.client, "permit_revoke", permit=shop.permit)
@@ -209,7 +209,7 @@ def test_a_leavers_token_keeps_working_and_is_a_problem_until_it_is_revoked(comp
         return str(admin.exec("user_delete", {"username": "dana-shop"}, dry_run=True).warnings)
 
     wait_for("the revealed secret", lambda: f"{shop.staging}/password" in warnings())
-    assert "shop.cart/servers" in warnings() and "shop.cart" not in problems(admin)
+    assert "servers of shop.cart" in warnings() and "shop.cart" not in problems(admin)
     company.remove("dana-shop")
     wait_for("the problem", lambda: "shop.cart/servers" in problems(admin))
     assert "shop2.cart" not in problems(admin) and "shop.cart" not in problems(company.shop2.dana)
@@ -343,11 +343,11 @@ def test_a_share_binds_the_team_and_its_service_users_and_no_other_team(make_clu
     company = Company(make_cluster(), bytes_max=2000)
     shop, shop2 = company.shop, company.shop2
     for client in (shop.dana, shop.service(may=["config_set"])):
-        with pytest.raises(tiebeam.JobError, match="2000"):
+        with pytest.raises(tiebeam.JobFailed, match="2000"):
             client.config_set(f"{shop.staging}/text", "word " * 500)
     assert output(shop2.dana, "permit_list")[0]["bytes_max"] == 4 << 20
     shop2.dana.config_set(f"{shop2.staging}/text", "word " * 500)
-    with pytest.raises(tiebeam.JobError, match="its share is 18750"):
+    with pytest.raises(tiebeam.JobFailed, match="its share is 18750"):
         shop2.dana.config_set(f"{shop2.staging}/many", {f"k{it}": it for it in range(18_750)})
 
 
@@ -381,7 +381,7 @@ def test_three_hundred_services_leave_nothing_behind(company, shop):
     assert company.cluster.output("token_list") == []
     for number in range(100):
         output(shop.dana, "user_create", username=f"shop.s{number}", team="shop")
-    with pytest.raises(tiebeam.JobError, match="100 service users"):
+    with pytest.raises(tiebeam.JobFailed, match="100 service users"):
         shop.service()
     company.shop2.service().close()
 
@@ -407,7 +407,7 @@ def test_a_share_leaves_out_what_the_team_only_reads(make_cluster):
     rule.run("permit_issue", small, to="group:shop", bytes_max=100)
     cart = shop.service()
     output(shop.dana, "permit_issue", to="shop.cart", **small)
-    with pytest.raises(tiebeam.JobError, match="is 100"):
+    with pytest.raises(tiebeam.JobFailed, match="is 100"):
         cart.config_set("app/shop2/staging/notes", "word " * 50)
 
 
@@ -420,7 +420,7 @@ def test_a_free_permit_exempts_only_its_jobs_and_only_while_it_lasts(company, sh
     with company.rule.free_permit("config_merge", paths=[shop.prod]):
         options = {"plan": plan(admin, "config_merge", merge), "not_before": in_hours(2 / 3600)}
         deferred = admin.start("config_merge", merge, **options)
-    assert company.cluster.result(deferred).name == "DECLINED"
+    assert "ask for one" in company.cluster.result(deferred).description
 
 
 def test_a_service_user_cannot_compare_the_cluster_for_a_team_that_cannot(company):

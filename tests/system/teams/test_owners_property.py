@@ -45,7 +45,7 @@ class Token:
 def succeeds(call, *arguments, **options):
     try:
         return call(*arguments, **options)
-    except (tiebeam.Forbidden, tiebeam.UnknownJobId, tiebeam.JobError, tiebeam.InvalidParameter):
+    except (tiebeam.Forbidden, tiebeam.UnknownJobId, tiebeam.JobFailed, tiebeam.InvalidParameter):
         return None
 
 
