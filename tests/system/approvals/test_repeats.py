@@ -198,9 +198,9 @@ def test_a_new_secret_needs_one_approval_and_is_never_in_clear(cluster, rule, ad
     assert not files_with(cluster, secret)
 
 
-def test_a_plain_config_set_records_no_value(cluster, rule):
-    earlier, value = listed(rule.lea), "canary-without-the-flag"
-    shell_of(cluster)(f"config set {new_value()['path']} {value}", 3)
+def test_a_likely_secret_without_its_flag_enters_no_request(cluster, rule):
+    earlier, value = listed(rule.lea), "canary-without-the-flag-9"
+    assert "--secret" in shell_of(cluster)(f"config set app/prod/db_password {value}", 2)
     assert listed(rule.lea) == earlier and not files_with(cluster, value)
 
 

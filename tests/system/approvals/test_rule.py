@@ -11,6 +11,7 @@ from lab.approvals import (
     REFUSAL,
     Rule,
     ask,
+    asked_in,
     assert_refused,
     call_as_root,
     grant,
@@ -32,8 +33,8 @@ def test_the_walk_of_the_manual(cluster, admin):
     ann, lea = shell_of(cluster), shell_of(cluster, "lea")
     refused = cluster.cli("config", "set", "app/prod/port", 443, check=False)
     assert refused.returncode and REFUSAL in refused.stderr
-    assert "put `plan` after `tiebeam`" in refused.stderr
-    planned = plan_in(ann("plan config set app/prod/port 443 --reason 'CHG 812'"))
+    ann(f"approval reject {asked_in(refused.stderr)} --reason 'it has none'")
+    planned = asked_in(ann("config set app/prod/port 443 --reason 'CHG 812'", 3))
     shown = lea(f"approve {planned}", 1, typed="n\n")
     assert "admin wants to run config_set: CHG 812" in shown
     assert "~ app/prod/port: 80 → 443" in shown
@@ -138,7 +139,7 @@ def test_several_changes_are_free_only_if_each_written_path_is(rule, admin):
     assert admin.config_get("app/test/one") == admin.config_get("app/prod/several") == 3
 
 
-def test_import_and_edit_are_free_but_undo_and_rollback_are_not(cluster, admin, tmp_path):
+def test_import_edit_undo_and_rollback_are_free_within_free_paths(cluster, admin, tmp_path):
     (tmp_path / "new.yaml").write_text("size: 1\n")
     words = ["config", "import", tmp_path / "new.yaml", "--yes", "--path"]
     cluster.cli(*words, "app/test/file")
@@ -146,8 +147,10 @@ def test_import_and_edit_are_free_but_undo_and_rollback_are_not(cluster, admin, 
     shell_of(cluster)("config edit app/test/file", typed="y\n", EDITOR="/bin/sed -i s/1$/2/")
     assert admin.config_get("app/test/file/size") == 2
     revision = admin.config_set("app/test/file/size", 3).revision
-    assert_refused(admin, "config_undo", {"revision": revision})
-    assert_refused(admin, "config_rollback", {"revision": revision - 1})
+    admin.exec("config_undo", {"revision": revision})
+    assert_refused(admin, "config_rollback", {"revision": revision})
+    cluster.cli("config", "rollback", revision, "--yes")
+    assert admin.config_get("app/test/file/size") == 3
 
 
 def test_a_free_job_needs_no_approval_until_that_is_undone(rule, admin):

@@ -224,7 +224,7 @@ def test_the_token_of_a_merge_request_only_compares(cluster, team, other):
     hint = check.refusal("cluster_apply", definition=team.definition(pool=5))
     assert hint == f"your permit {permit} lacks cluster_apply in `may`"
     check.refusal("cluster_diff", definition=other.definition(salary=2))
-    check.refusal("cluster_export")
+    assert check.run("cluster_export").check().output["values"] == {team.path: {"port": 80}}
 
 
 def test_a_teams_diff_names_no_template(cluster, team):

@@ -67,8 +67,13 @@ class World:
     def sees(self, user, job):
         return user is self.auditor or self.manages(user, job)
 
+    def may_confirm(self, user, job):
+        """An author who has lost the path counts as anybody else."""
+        author = job.user if self.may_change(job.user, job.area) else None
+        return self.manages(user, Job(author, job.team, job.area))
+
     def may_revert(self, user, job):
-        return self.manages(user, job) or self.may_change(user, job.area)
+        return self.may_confirm(user, job) or self.may_change(user, job.area)
 
     def anybody(self):
         return self.dice.choice([*self.groups, *self.members])
@@ -100,9 +105,7 @@ class World:
         self.values, self.schemas = self.stored()
         assert outcome == "OK" or (self.values, self.schemas) == (values, schemas)
         if user is not self.admin:
-            # Its own user can revert a change, also after leaving the team.
-            reverted = self.waiting[params["job_id"]].area if name == "config_revert" else None
-            for other in set(GROUPS) - {reverted}:
+            for other in GROUPS:
                 assert self.may_change(user, other) or self.values[other] == values[other], other
             applied = params.get("definition", {}).get("name")
             for path, schema in schemas.items():
@@ -165,7 +168,7 @@ class World:
             return
         user, (job_id, job) = self.anybody(), self.dice.choice(list(self.waiting.items()))
         name, rule = self.dice.choice(
-            [("config_confirm", self.manages), ("config_revert", self.may_revert)]
+            [("config_confirm", self.may_confirm), ("config_revert", self.may_revert)]
         )
         outcome, _ = self.call(user, name, {"job_id": job_id})
         self.expect(name, outcome, "OK" if rule(user, job) else "FAILED")
@@ -184,9 +187,9 @@ class World:
         self.expect("cancel", outcome, "too_late" if self.manages(user, job) else refusal)
 
     def schedule_as_job(self, name):
-        """A schedule is shared as its next run would be."""
-        owner, area = self.schedules[name]
-        return Job(owner, self.team_of(owner, area), area)
+        """A schedule stays with its first team. Without one it is shared as its next run is."""
+        owner, area, team = self.schedules[name]
+        return Job(owner, team or self.team_of(owner, area), area)
 
     def schedule(self):
         area = self.area_for(user := self.anybody())
@@ -194,7 +197,7 @@ class World:
             name, run = f"s{next(self.numbers)}", {"params": {"path": f"app/{area}"}}
             params = run | {"name": name, "cron": "@yearly", "job": "config_get"}
             self.expect("add", self.call(user, "schedule_add", params)[0], "OK")
-            self.schedules[name] = user, area
+            self.schedules[name] = user, area, self.team_of(user, area)
         elif self.schedules:
             name = self.dice.choice(list(self.schedules))
             job, verb = self.schedule_as_job(name), self.dice.choice(["pause", "remove"])
