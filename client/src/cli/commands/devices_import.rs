@@ -45,6 +45,10 @@ pub struct DeviceImportArgs {
     /// Only show what would be registered
     #[arg(long)]
     dry_run: bool,
+    /// Ask for an approval, and wait for it; the exit status is 1 after a no, and 5 after TIME
+    #[arg(long, value_name = "TIME", value_parser = crate::cli::args::time_parsing::parse_seconds)]
+    #[arg(conflicts_with = "dry_run")]
+    wait_for_approval: Option<std::time::Duration>,
 }
 
 /// Device names from all chunks, grouped by result: `added`, `changed` or `kept`.
@@ -89,8 +93,10 @@ impl DeviceImportArgs {
         session.print_warnings(ansible_variables::check(file, self.format.as_deref(), &text)?);
         if json!(text).to_string().len() <= CHUNK_BYTES_MAX {
             let params = self.job_params(&text, self.format.as_deref());
-            let result =
-                session.client()?.exec("device_import", params, &self.start_options(false))?;
+            let options = (&self.start_options(false), self.wait_for_approval);
+            let result = next_step::run_or_ask(session, options, |session, start| {
+                Ok(session.client()?.exec("device_import", params.clone(), start)?.0)
+            })?;
             let status = result_printer::print_job_result(&result, session)?;
             next_step::print(session, &result, Intent::Preview, false);
             return Ok(status);

@@ -66,6 +66,10 @@ enum PluginSubcommand {
         /// Upload it, but only show what would change
         #[arg(long)]
         dry_run: bool,
+        /// Ask for an approval, and wait for it; the exit status is 1 after a no, and 5 after TIME
+        #[arg(long, value_name = "TIME", value_parser = crate::cli::args::time_parsing::parse_seconds)]
+        #[arg(conflicts_with = "dry_run")]
+        wait_for_approval: Option<std::time::Duration>,
     },
 }
 
@@ -88,11 +92,12 @@ impl RunnableSubcommand for PluginCommand {
             PluginSubcommand::Run { folder, job, params } => {
                 return trial_run::run(&folder, &job, &params, session.screen.json);
             }
-            PluginSubcommand::Add { folder, reason, dry_run } => {
+            PluginSubcommand::Add { folder, reason, dry_run, wait_for_approval } => {
                 return add(
                     session,
                     &folder,
                     &StartOptions { reason, dry_run, ..StartOptions::default() },
+                    wait_for_approval,
                 );
             }
         }
@@ -125,6 +130,7 @@ fn add(
     session: &mut CliSession,
     folder: &Path,
     options: &StartOptions,
+    wait: Option<std::time::Duration>,
 ) -> Result<CliExitStatus, CliError> {
     let plugin = PluginFolder::read(folder)?;
     let client = session.client()?;
@@ -143,7 +149,9 @@ fn add(
         bar.update(done, total)
     })?;
     drop(bar);
-    let result = client.exec("plugin_add", json!({"file": file}), options)?;
+    let result = next_step::run_or_ask(session, (options, wait), |_, start| {
+        Ok(client.exec("plugin_add", json!({"file": file}), start)?.0)
+    })?;
     let status = result_printer::print_job_result(&result, session)?;
     next_step::print(
         session,
