@@ -155,7 +155,7 @@ def commands_and_feeds(meter, size):
 @scenario(
     100,
     user_create="additional_groups authorized_keys",
-    user_modify="additional_groups authorized_keys",
+    user_modify="additional_groups add_groups authorized_keys remove_groups",
 )
 def users(meter, size):
     for at, name in enumerate(names(size)):
@@ -166,6 +166,8 @@ def users(meter, size):
         meter(f"user_create with {field}", user | {"userid": 3000 + at, "group": "exausers"})
         change = meter(f"user_modify of {field}", user | {field: items[1:]})
         meter(f"config_undo of {field}", {"revision": change.revision})
+    for field in ("add_groups", "remove_groups"):
+        meter(f"user_modify with {field}", {"username": "u1", field: names(size)})
 
 
 def addresses(size):
