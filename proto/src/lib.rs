@@ -14,6 +14,7 @@ pub mod error;
 mod failure_cause;
 pub mod jobfile;
 pub mod json;
+pub mod jwt;
 pub mod keys;
 pub mod layers;
 pub mod limits;

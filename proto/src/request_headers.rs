@@ -19,6 +19,8 @@ pub const WARNING: &str = "tiebeam-warning";
 pub const SCHEDULED_BY_TOKEN: &str = "tiebeam-scheduled-by-token";
 /// Who has issued the API token that has made a plan.
 pub const TOKEN_ISSUER: &str = "tiebeam-token-issuer";
+/// The person for whom a pipeline has made a plan, as its signed token says.
+pub const ACTOR: &str = "tiebeam-actor";
 /// Marks a call of a session whose last code of the second factor is not fresh.
 pub const STALE_CODE: &str = "tiebeam-stale-code";
 /// The size and digest of a read's output that the record does not keep.

@@ -159,6 +159,8 @@ pub const LEASES: u32 = 25;
 pub const LARGE_CONFIG: u32 = 25;
 /// From this feature level on, a team may own service users, freezes and feeds.
 pub const OWNERS: u32 = 25;
+/// From this feature level on, a user may trust the tokens of pods and pipelines.
+pub const WORKLOADS: u32 = 25;
 
 /// The level of the previous release. Below it a master runs only what an upgrade or a running
 /// service needs, so no other job compares the cluster's level with one up to here.

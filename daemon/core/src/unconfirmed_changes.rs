@@ -5,6 +5,7 @@
 //! stores only the hashes of secrets.
 
 use crate::access::credential_expiry::Now;
+use crate::access::workloads;
 use crate::config::diff::paths_by_entry;
 use crate::config::path::ConfigPath;
 use crate::config::transaction::contains_secret_marker;
@@ -123,6 +124,12 @@ fn is_state_of_external_user(at: &ConfigPath) -> bool {
         && field.is_some_and(|field| ["locked", "left", "suspended", "subject"].contains(&&*field))
 }
 
+/// A revert would bring back a login that somebody has ended.
+fn is_trust_or_issuer(at: &ConfigPath) -> bool {
+    at.segments().take(2).eq(workloads::ISSUERS)
+        || at.section() == "users" && at.segments().nth(2).is_some_and(|it| it == workloads::TRUSTS)
+}
+
 /// Names the first effect of a job that a revert could not undo.
 pub fn find_irreversible_effect(
     writes: &[PlannedStateWrite],
@@ -132,6 +139,9 @@ pub fn find_irreversible_effect(
         Err(_) => Some("a change of so long a path"),
         Ok(at) if SECTIONS_WITH_FILES.contains(&at.section()) => {
             Some("a change of files on the nodes")
+        }
+        Ok(at) if change.old.is_some() && is_trust_or_issuer(&at) => {
+            Some("a change of a trust or an issuer")
         }
         Ok(at) if is_state_of_external_user(&at) => Some("a change of an external user"),
         Ok(at) => (at.section() == "users" && at.depth() == 2 && change.value.is_none())

@@ -188,6 +188,8 @@ pub static JOBS: &[&Job] = &[
     &crate::users::user_create::JOB,
     &crate::users::user_delete::JOB,
     &crate::users::user_info::JOB,
+    &crate::users::issuers::REMOVE,
+    &crate::users::issuers::SET,
     &crate::users::sign_on::LDAP_REMOVE,
     &crate::users::sign_on::LDAP_SET,
     &crate::users::sign_on::LDAP_TEST,

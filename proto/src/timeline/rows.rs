@@ -143,6 +143,8 @@ pub fn row(placed: &Placed, names: &Names) -> Option<Row> {
         if let Some(fence) = seen.fence {
             let notes = [Some(format!("fence {fence}")), seen.host.clone(), seen.reason.clone()];
             text += &format!(" ({})", Vec::from_iter(notes.into_iter().flatten()).join(", "));
+        } else if let Some(reason) = seen.reason.as_ref().filter(|_| audit == "login_failed") {
+            text += &format!(" ({reason})");
         }
         return Some(new(RowKind::Access, who, audit, text));
     }

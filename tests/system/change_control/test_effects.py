@@ -95,6 +95,7 @@ SAYS = {
     "template_set": "replace templates/motd/files",
     "token_revoke": "it revokes the API token alice/ci",
     "user_delete": "it revokes the API tokens and sessions of alice",
+    "user_issuer_remove": "remove sign_on/issuers/gitlab",
     "user_ldap_remove": "remove sign_on/ldap",
     "user_oidc_remove": "remove sign_on/oidc",
     "user_passwd": "it replaces the password of alice, and ends their sessions",
@@ -134,6 +135,7 @@ def set_up_access(examples, cluster):
     examples.run("token_create")
     examples.run("group_create")
     examples.override("permit_revoke", permit=examples.run("permit_issue").output["permit"])
+    examples.run("user_issuer_set")
     examples.run("user_ldap_set", urls=[f"ldaps://{own_address()}"])
     examples.run("user_oidc_set", issuer=f"https://{own_address()}/realms/staff")
     certificate(cluster.folder, *(node.host for node in cluster.nodes))

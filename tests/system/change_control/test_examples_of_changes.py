@@ -161,6 +161,11 @@ def test_sign_on(examples):
     change_each(examples, "user_ldap_set user_ldap_remove user_oidc_set user_oidc_remove")
 
 
+@covers("user_issuer_set", "user_issuer_remove")
+def test_issuers(examples):
+    change_each(examples, "user_issuer_set user_issuer_remove")
+
+
 @holds("user_ldap_test")
 def test_a_directory(examples, cluster, tmp_path):
     with open_slapd(tmp_path) as slapd:

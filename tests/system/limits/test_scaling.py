@@ -87,6 +87,8 @@ BOUNDED = {
     "it has 8 servers at most": parameters(user_ldap_set="urls"),
     "it has 64 names at most": parameters(user_ldap_set="groups", user_oidc_set="groups scopes"),
     "it has 1,000 names at most": parameters(user_ldap_set="release", user_oidc_set="release"),
+    "it has 32 trusts at most": parameters(user_create="trusts", user_modify="trusts"),
+    "it has 1,000 teams at most": parameters(user_issuer_set="teams"),
     "it has 4 KiB at most": parameters(schedule_add="params"),
 }
 

@@ -68,11 +68,12 @@ pub fn split_token(text: &str) -> Option<(&str, &str)> {
         .then_some((id, secret))
 }
 
-/// Whether a password of HTTP Basic is an API token, or a session's token. Its end does not count,
-/// because a token that was copied badly must not go to LDAP either.
+/// Whether a password of HTTP Basic is an API token, a JWT or a session's token. Its end does not
+/// count, because a token that was copied badly must not go to LDAP either.
 pub fn is_token(text: &str) -> bool {
     let session = text.strip_prefix(SESSION_PREFIX).and_then(|rest| rest.split_once('.'));
     split_token(text).is_some()
+        || tiebeam_proto::jwt::is_jwt(text)
         || session.is_some_and(|(_key, rest)| rest.starts_with(SESSION_PAYLOAD_START))
 }
 

@@ -8,3 +8,4 @@ pub mod second_factor;
 pub mod teams;
 pub mod user_changes;
 pub mod user_name_reuse;
+pub mod workloads;

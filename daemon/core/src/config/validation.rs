@@ -173,7 +173,7 @@ fn check_service_user(at: &ConfigPath, user: &TreeNode, has_team: bool) -> Resul
     if !has_team {
         return Err(violation(&at.child("team"), "there is no such group"));
     }
-    let is_allowed = |name: &str| ["id", "team", "login_enabled"].contains(&name);
+    let is_allowed = |name: &str| ["id", "team", "login_enabled", "trusts"].contains(&name);
     match user.children().find(|(name, _)| !is_allowed(name)) {
         Some((name, _)) => Err(violation(
             &at.child(name),

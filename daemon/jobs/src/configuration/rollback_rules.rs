@@ -9,6 +9,7 @@
 use crate::shared::app_config_writes::secret_commitment_digest;
 use serde_json::{Map, Value, json};
 use tiebeam_core::ConfigPath;
+use tiebeam_core::access::workloads::TRUSTS;
 use tiebeam_core::config::tree::sealed_secret_digest;
 
 /// The keys of the `ssl` section that form one certificate and are restored only together.
@@ -94,6 +95,7 @@ pub(crate) fn user_after_rollback(
         left_out.push(format!("{at}: comes back without password, keys and login"));
         let mut entry = then.as_object().cloned().unwrap_or_default();
         entry.remove("credential");
+        entry.remove(TRUSTS);
         entry.insert("login_enabled".to_owned(), json!(false));
         entry.insert("authorized_keys".to_owned(), json!([]));
         return Some(Value::Object(entry));
@@ -110,6 +112,14 @@ pub(crate) fn user_after_rollback(
     if then["login_enabled"] == true && now["login_enabled"] != true {
         left_out.push(format!("{at}/login_enabled: stays false"));
         entry.insert("login_enabled".to_owned(), json!(false));
+    }
+    if let Some(Value::Array(mut trusts)) = entry.remove(TRUSTS) {
+        let count = trusts.len();
+        trusts.retain(|trust| now[TRUSTS].as_array().is_some_and(|all| all.contains(trust)));
+        if trusts.len() < count {
+            left_out.push(format!("{at}/{TRUSTS}: trusts that were taken out stay out"));
+        }
+        entry.extend((!trusts.is_empty()).then(|| (TRUSTS.to_owned(), trusts.into())));
     }
     let keys = |entry: &Value| entry["authorized_keys"].as_array().cloned().unwrap_or_default();
     let old = keys(then);

@@ -213,6 +213,7 @@ fn keep_operating_state(entry: &Entry<'_>, old: &Value, new: &mut Value) -> Resu
         Section::Users => {
             keep(old, new, &["credential"]);
             keep_unless_given(new, "login_enabled");
+            keep_unless_given(new, "trusts");
         }
         Section::Feeds => keep(old, new, &["after", "paused"]),
         Section::Schedules => {

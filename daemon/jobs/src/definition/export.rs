@@ -135,13 +135,17 @@ fn entry(section: Section, name: &str, at: &ConfigPath, stored: Value) -> Option
         Section::Groups if BUILT_IN_GROUPS.iter().any(|(it, _)| *it == name) => return None,
         Section::Groups => json!({"groupid": stored["id"]}),
         Section::Users if name == "root" || stored.get("source").is_some() => return None,
-        Section::Users if stored.get("team").is_some() => json!({"team": stored["team"]}),
+        Section::Users if stored.get("team").is_some() => {
+            let fields = json!({"team": stored["team"], "trusts": stored["trusts"]});
+            without_defaults(fields, &Value::Null)
+        }
         Section::Users => {
             let fields = json!({
                 "userid": stored["id"],
                 "group": stored["group"],
                 "additional_groups": stored["additional_groups"],
                 "authorized_keys": stored["authorized_keys"],
+                "trusts": stored["trusts"],
             });
             without_defaults(fields, &json!({"additional_groups": [], "authorized_keys": []}))
         }

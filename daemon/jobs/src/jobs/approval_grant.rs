@@ -16,7 +16,7 @@ use tiebeam_core::saved_plans::SavedDryRunPlan;
 use tiebeam_core::{State, feature_level};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::record::JobRecord;
-use tiebeam_proto::request_headers::TOKEN_ISSUER;
+use tiebeam_proto::request_headers::{ACTOR, TOKEN_ISSUER};
 
 params! { struct Args<'a> {
     /// the id of the dry run
@@ -105,6 +105,8 @@ fn objection(run: &Run, plan: &JobRecord) -> Option<String> {
         "you have issued the token that made this plan, so you could act as both; ask another \
          approver"
             .to_owned()
+    } else if plan.request.headers.get(ACTOR).is_some_and(|it| it.eq_ignore_ascii_case(caller)) {
+        "you have started the pipeline that made this plan; ask another approver".to_owned()
     } else if api_tokens::is_behind(&plan.request) && state.may_issue_permits(caller) {
         "an API token has made this plan, and an administrator can reveal stored tokens; ask an \
          approver who is no administrator"

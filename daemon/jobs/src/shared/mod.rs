@@ -43,6 +43,7 @@ pub mod sign_on;
 pub(crate) mod teams;
 pub mod template_changes;
 pub(crate) mod token_rule;
+pub(crate) mod trusts;
 pub(crate) mod undone_marks;
 pub(crate) mod value_jobs;
 pub mod ways_back;

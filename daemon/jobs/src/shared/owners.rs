@@ -6,6 +6,7 @@ use serde_json::Value;
 use tiebeam_core::access::credential_expiry::Now;
 use tiebeam_core::access::permits::Permit;
 use tiebeam_core::access::teams::OWNER;
+use tiebeam_core::access::workloads::ISSUERS;
 use tiebeam_core::config::general_settings::Setting;
 use tiebeam_core::device_action_state::PermitsCoveringJob;
 use tiebeam_core::job::declaration::{Caller, Declaration, Params};
@@ -124,7 +125,9 @@ pub(crate) fn obstacle(
         "user_create" if text("team") != Some(team) => Some(format!("give --team {team}")),
         "user_create" => user(text("username")),
         "user_info" | "user_delete" => user(text("username")).or_else(|| only(&["username"])),
-        "user_modify" => user(text("username")).or_else(|| only(&["username", "login_enabled"])),
+        "user_modify" => {
+            user(text("username")).or_else(|| only(&["username", "login_enabled", "trusts"]))
+        }
         "token_create" | "token_revoke" => user(text("username")),
         "permit_issue" => user(text("to")).or_else(|| wider_permit(state, team, params)),
         "permit_revoke" => {
@@ -256,9 +259,18 @@ pub(crate) fn review_users(run: &Run) -> Result<(), JobError> {
     Ok(())
 }
 
-/// A new group of the same name must not inherit a team's feeds and freezes.
+/// A new group of the same name must not inherit a team's feeds, freezes and issuers.
 pub(crate) fn review_groups(run: &Run) -> Result<(), JobError> {
     let config = run.config();
+    for (issuer, _) in config.children(&ISSUERS) {
+        let at = [ISSUERS[0], ISSUERS[1], issuer, "teams"];
+        let mut teams = config.children(&at).map(|(team, _)| team);
+        if let Some(team) = teams.find(|it| config.get_by_segments(&["groups", it]).is_none()) {
+            return Err(JobError::Declined(format!(
+                "the team {team} is in `teams` of the issuer {issuer}"
+            )));
+        }
+    }
     for section in [feed_cursor::SECTION, freezes::SECTION] {
         for (name, entry) in config.children(&[section]) {
             if let Some(team) = entry.string_field("team")

@@ -19,7 +19,7 @@ use tiebeam_proto::record::Mode;
 pub fn job_creates_credentials(job: &str, params: &Params) -> bool {
     match job {
         "token_create" | "user_passwd" | "user_ldap_set" | "user_oidc_set" => true,
-        "cert_rotate" | "cluster_key_rotate" | "user_totp_remove" => true,
+        "cert_rotate" | "cluster_key_rotate" | "user_totp_remove" | "user_issuer_set" => true,
         "user_create" | "user_modify" => params.contains_key("password"),
         "schedule_add" => {
             let scheduled = params.get("job").and_then(Value::as_str).unwrap_or_default();
@@ -111,6 +111,10 @@ pub(crate) fn check_writes(run: &Run) -> Result<(), JobError> {
     };
     if makes_login || sets_sign_on || run.has_stale_code && grants_other_access() {
         return Err(JobError::Declined(format!("{why}; {}", remedy(run))));
+    }
+    if let Some(user) = super::trusts::widened_user(run) {
+        let why = if run.has_stale_code { why } else { "a token cannot add or widen a trust" };
+        return Err(JobError::Declined(format!("users/{user}: {why}; {}", remedy(run))));
     }
     if second_factor::changes_guarded_login(run, &before, &after) {
         let why = match run.has_stale_code {

@@ -10,6 +10,7 @@ pub mod group_create;
 pub mod group_delete;
 pub mod group_info;
 pub mod group_list;
+pub mod issuers;
 mod release;
 pub mod right_check;
 pub mod second_factor_jobs;

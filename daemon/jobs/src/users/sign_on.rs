@@ -28,7 +28,7 @@ const GROUPS: Param = Param::mandatory(
 )
 .with_string_only_pointers(&[""]);
 
-const AUTHORITY: Param = Param::optional(
+pub(super) const AUTHORITY: Param = Param::optional(
     "authority",
     ParamType::Text,
     "the server's CA certificate, in PEM format (default: the system's CA certificates)",
@@ -271,15 +271,19 @@ fn ldap_settings(state: &State, params: &Params) -> Result<LdapSettings, RpcErro
     })
 }
 
+pub(super) fn check_issuer_url(issuer: &str) -> Result<(), RpcError> {
+    let host = issuer.strip_prefix("https://").and_then(|rest| rest.split('/').next());
+    let is_issuer = host.is_some_and(|host| ValidatedNetworkAddress::parse(host).is_ok())
+        && !issuer.contains(['?', '#', ' ']);
+    require(is_issuer, "issuer", "give https://HOST[:PORT][/PATH]")?;
+    let form = "leave out /.well-known/openid-configuration";
+    require(!issuer.contains("/.well-known/"), "issuer", form)
+}
+
 fn oidc_settings(state: &State, params: &Params) -> Result<OidcSettings, RpcError> {
     let params = with_kept_settings(state, Source::Oidc, OidcArgs::issuer.name, params);
     let args = OidcArgs::read(&params);
-    let host = args.issuer.strip_prefix("https://").and_then(|rest| rest.split('/').next());
-    let is_issuer = host.is_some_and(|host| ValidatedNetworkAddress::parse(host).is_ok())
-        && !args.issuer.contains(['?', '#', ' ']);
-    require(is_issuer, "issuer", "give https://HOST[:PORT][/PATH]")?;
-    let form = "leave out /.well-known/openid-configuration";
-    require(!args.issuer.contains("/.well-known/"), "issuer", form)?;
+    check_issuer_url(args.issuer)?;
     for (field, text) in [
         ("client_id", args.client_id),
         ("client_secret", args.client_secret),

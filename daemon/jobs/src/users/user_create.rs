@@ -34,6 +34,7 @@ params! { struct Args<'a> {
     encode_passwd: Option<bool> = optional(Bool);
     /// make a service user of this team, named TEAM.NAME, which has only permits and API tokens
     team: Option<&'a str> = optional(Name);
+    trusts: Option<&'a Value> = crate::shared::trusts::PARAM;
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -66,7 +67,7 @@ pub(crate) static JOB: Job = Job {
 fn check_params(params: &Params) -> Result<(), RpcError> {
     let args = Args::read(params);
     if let Some(team) = args.team {
-        let allowed = ["username", "team", "login_enabled"];
+        let allowed = ["username", "team", "login_enabled", "trusts"];
         let is_given = |it: &Value| !it.is_null() && it != "" && *it != json!([]);
         if let Some((name, _)) =
             params.iter().find(|it| is_given(it.1) && !allowed.contains(&&**it.0))
@@ -95,7 +96,7 @@ async fn user_create(run: Run) -> Result<Value, JobError> {
     if let Some(team) = args.team {
         check_team(&run, team)?;
         run.set_config(&at, json!({"id": id, "team": team, "login_enabled": args.login_enabled}))?;
-        return Ok(Value::Null);
+        return super::issuers::set_given_trusts(&run, name, args.trusts).and(Ok(Value::Null));
     }
     let entry = json!({
         "id": id,
@@ -105,6 +106,7 @@ async fn user_create(run: Run) -> Result<Value, JobError> {
         "authorized_keys": args.authorized_keys.to_vec(),
     });
     run.set_config(&at, entry)?;
+    super::issuers::set_given_trusts(&run, name, args.trusts)?;
     match args.password {
         None => Ok(issue_one_time_secret(&run, name)),
         Some(text) if users::is_no_password_marker(&run, text) => Ok(Value::Null),

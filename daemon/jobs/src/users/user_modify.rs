@@ -2,8 +2,8 @@
 
 use crate::framework::error::invalid_param;
 use crate::framework::params::{Strings, params};
-use crate::shared::leavers;
 use crate::shared::sign_on::ExternalUser;
+use crate::shared::{leavers, trusts};
 use crate::{Job, JobError, Run, users};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -26,6 +26,7 @@ params! { struct Args<'a> {
     add_groups: Option<Strings<'a>> = optional(Lines);
     /// additional groups to remove
     remove_groups: Option<Strings<'a>> = optional(Lines);
+    trusts: Option<&'a Value> = trusts::PARAM;
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -76,6 +77,7 @@ async fn user_modify(run: Run) -> Result<Value, JobError> {
         if args.group.is_some()
             || args.additional_groups.or(args.add_groups).or(args.remove_groups).is_some()
             || args.authorized_keys.is_some()
+            || args.trusts.is_some()
         {
             return Err(users::external::refusal(&user, "only `login_enabled` can change here"));
         }
@@ -111,5 +113,6 @@ async fn user_modify(run: Run) -> Result<Value, JobError> {
     if let Some(keys) = args.authorized_keys {
         run.set_config(&at.child("authorized_keys"), json!(keys))?;
     }
+    super::issuers::set_given_trusts(&run, &name, args.trusts)?;
     Ok(json!(run.config_changes()))
 }

@@ -2,7 +2,7 @@
 
 use super::JobAccess;
 
-pub(super) const JOBS: [(&str, JobAccess); 191] = [
+pub(super) const JOBS: [(&str, JobAccess); 193] = [
     ("approval_grant", JobAccess::Everybody),
     ("approval_list", JobAccess::Everybody),
     ("approval_reject", JobAccess::Everybody),
@@ -182,6 +182,8 @@ pub(super) const JOBS: [(&str, JobAccess); 191] = [
     ("user_create", JobAccess::Administrators),
     ("user_delete", JobAccess::Administrators),
     ("user_info", JobAccess::OrSelf("username")),
+    ("user_issuer_remove", JobAccess::Administrators),
+    ("user_issuer_set", JobAccess::Administrators),
     ("user_ldap_remove", JobAccess::Administrators),
     ("user_ldap_set", JobAccess::Administrators),
     ("user_ldap_test", JobAccess::Administrators),
