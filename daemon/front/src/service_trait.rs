@@ -39,6 +39,8 @@ pub enum AuthMethod {
         /// The name that its creator gave it.
         name: String,
     },
+    /// The signed token of a pod or pipeline.
+    Workload(Arc<Workload>),
     /// A verified client certificate.
     Certificate {
         /// The certificate's subject, as in [`ClientCertificate::subject`].
@@ -55,13 +57,33 @@ pub enum AuthMethod {
     },
 }
 
+/// A JWT whose signature is verified.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Workload {
+    /// The name of the issuer whose key has signed it.
+    pub issuer: String,
+    /// `ISSUER:SUB`, which records have in place of an API token's name.
+    pub name: String,
+    pub claims: Value,
+}
+
 impl AuthMethod {
+    /// The name of an API token, or of a workload, which has the same limits.
+    pub fn token_name(&self) -> Option<&str> {
+        match self {
+            AuthMethod::ApiToken { name, .. } => Some(name),
+            AuthMethod::Workload(workload) => Some(&workload.name),
+            _ => None,
+        }
+    }
+
     /// The method's name in `user_state` and in the audit trail.
     pub const fn name(&self) -> &'static str {
         match self {
             AuthMethod::Basic => "basic",
             AuthMethod::Bearer { .. } => "bearer",
             AuthMethod::ApiToken { .. } => "api_token",
+            AuthMethod::Workload(_) => "workload",
             AuthMethod::Certificate { .. } => "certificate",
             AuthMethod::Unix { .. } => "unix",
         }
@@ -84,15 +106,15 @@ pub struct AuthenticatedCaller {
 }
 
 impl AuthenticatedCaller {
-    /// Whether the caller has logged in with a token of `token_create`.
+    /// Whether the caller has logged in with a token of `token_create`, or with a JWT.
     pub fn has_api_token(&self) -> bool {
-        matches!(self.via, AuthMethod::ApiToken { .. })
+        self.via.token_name().is_some()
     }
 
     /// The text that a record shows in place of the header `Authorization`.
     pub fn redacted_authorization_header(&self, scheme: &str) -> String {
-        match &self.via {
-            AuthMethod::ApiToken { name, .. } => format!(
+        match self.via.token_name() {
+            Some(name) => format!(
                 "{scheme} {}",
                 tiebeam_proto::request_headers::token_login(&self.user, name)
             ),

@@ -9,10 +9,7 @@ use tiebeamd_front::service_trait::{AuthMethod, RpcCallContext};
 
 impl AccessDetails<'_> {
     pub fn of(via: &AuthMethod) -> AccessDetails<'_> {
-        match via {
-            AuthMethod::ApiToken { name, .. } => AccessDetails { token: Some(name), path: None },
-            _ => AccessDetails::default(),
-        }
+        AccessDetails { token: via.token_name(), ..AccessDetails::default() }
     }
 
     pub fn of_call(call: &RpcCallContext) -> AccessDetails<'_> {

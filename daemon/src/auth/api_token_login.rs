@@ -36,7 +36,10 @@ impl Authenticator {
                     known.as_ref().map_or("", |token| &token.user),
                     source,
                     Some(&format!("token {id}")),
-                    AccessDetails { token: known.as_ref().map(|token| &*token.name), path: None },
+                    AccessDetails {
+                        token: known.as_ref().map(|token| &*token.name),
+                        ..AccessDetails::default()
+                    },
                 );
                 let subnet = LoginThrottleSubnet::from_source(source);
                 let denied = self.delay_rejection("", &subnet, began).await;

@@ -31,6 +31,7 @@ const MINUTE_MS: u64 = 60_000;
 const OTHER_SOURCES: &str = "other sources";
 /// Maximum number of characters stored for a source address, or for the name of a job or method.
 const TEXT_CHARS_MAX: usize = 64;
+const REASON_CHARS_MAX: usize = 300;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AccessAuditEventKind {
@@ -59,15 +60,17 @@ impl AccessAuditEventKind {
     }
 }
 
-/// The event's kind, source address, user, the denied job or method, and its token and path.
+/// The event's kind, source address, user, the denied job or method, token, path and reason.
 type AuditAggregationKey =
-    (AccessAuditEventKind, String, Option<String>, Option<String>, [Option<String>; 2]);
+    (AccessAuditEventKind, String, Option<String>, Option<String>, [Option<String>; 3]);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AccessDetails<'a> {
     /// The name of the caller's API token.
     pub token: Option<&'a str>,
     pub path: Option<&'a str>,
+    /// Why a signed token was refused.
+    pub reason: Option<&'a str>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -135,7 +138,8 @@ impl AuditBuffer {
         AuditEventAggregationOptions { details, after, is_user }: AuditEventAggregationOptions<'_>,
     ) -> Option<AuditRecord> {
         let user = is_user_name(user).then(|| user.to_owned());
-        let mut key = (kind, source_without_port(source), user, None, [None, None]);
+        let mut key: AuditAggregationKey =
+            (kind, source_without_port(source), user, None, Default::default());
         let mut object = object.map(sanitize_and_truncate);
         let is_of_token = object.as_ref().is_some_and(|object| object.starts_with("token "));
         if is_of_token
@@ -147,7 +151,9 @@ impl AuditBuffer {
             }
             // Denials of many paths must leave room for those of other jobs.
             let path = details.path.filter(|_| objects.len() < OBJECTS_MAX / 2);
+            let reason = details.reason.filter(|_| objects.len() < OBJECTS_MAX);
             key.4[1] = path.map(sanitize_and_truncate);
+            key.4[2] = reason.map(|it| without_controls(it).take(REASON_CHARS_MAX).collect());
             key.3.clone_from(&object);
         }
         key.4[0] = details.token.map(str::to_owned);
@@ -158,7 +164,7 @@ impl AuditBuffer {
                 return None;
             }
             OTHER_SOURCES.clone_into(&mut key.1);
-            (key.3, key.4) = (None, [None, None]);
+            (key.3, key.4) = (None, Default::default());
         }
         if let Some(open) = self.open.get_mut(&key) {
             if open.count == 0 {
@@ -201,7 +207,7 @@ impl AuditBuffer {
             source_without_port(source),
             Some(user.to_owned()),
             None,
-            [None, None],
+            Default::default(),
         );
         let open = self.open.get_mut(&key).filter(|open| !open.is_followed)?;
         open.is_followed = true;
@@ -218,7 +224,8 @@ impl AuditBuffer {
         user: &str,
         source: &str,
     ) -> Vec<AuditRecord> {
-        let key = (kind, source_without_port(source), Some(user.to_owned()), None, [None, None]);
+        let key =
+            (kind, source_without_port(source), Some(user.to_owned()), None, Default::default());
         let counted = self.open.remove(&key).filter(|open| open.count > 0);
         counted.map(|open| build_record(&key, &open)).into_iter().collect()
     }
@@ -273,7 +280,7 @@ impl AuditBuffer {
 }
 
 fn build_record(
-    (kind, source, user, _, [token, path]): &AuditAggregationKey,
+    (kind, source, user, _, [token, path, reason]): &AuditAggregationKey,
     open: &RepeatedAuditEventAggregate,
 ) -> AuditRecord {
     AuditRecord {
@@ -287,6 +294,7 @@ fn build_record(
         time: open.time,
         token: token.clone(),
         path: path.clone(),
+        reason: reason.clone(),
         ..AuditRecord::default()
     }
 }
@@ -298,8 +306,12 @@ fn source_without_port(source: &str) -> String {
     }
 }
 
+fn without_controls(text: &str) -> impl Iterator<Item = char> {
+    text.chars().filter(|c| !c.is_control())
+}
+
 fn sanitize_and_truncate(text: &str) -> String {
-    text.chars().filter(|c| !c.is_control()).take(TEXT_CHARS_MAX).collect()
+    without_controls(text).take(TEXT_CHARS_MAX).collect()
 }
 
 #[cfg(test)]
@@ -309,7 +321,7 @@ mod tests {
     const AT_ONCE: AuditEventAggregationOptions<'_> = AuditEventAggregationOptions {
         after: Some(7),
         is_user: true,
-        details: AccessDetails { token: None, path: None },
+        details: AccessDetails { token: None, path: None, reason: None },
     };
 
     fn fail(collection: &mut AuditBuffer, user: &str, source: &str, now_ms: u64) {

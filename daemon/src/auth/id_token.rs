@@ -1,4 +1,5 @@
-//! Validates the ID token of an OpenID Connect provider (OpenID Connect Core, section 3.1.3.7).
+//! Verifies the signed tokens of people and of workloads. A person's is an ID token (OpenID Connect
+//! Core, section 3.1.3.7).
 
 use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::ErrorKind;
@@ -54,24 +55,49 @@ pub enum Invalid {
     Other(String),
 }
 
-/// Returns the claims of a valid token.
+/// Returns the claims of a valid ID token.
 pub fn validate(token: &str, keys: &[Jwk], expected: &Expected<'_>) -> Result<Value, Invalid> {
+    let claims = decode(token, keys, |validation| {
+        // A claim that is not required passes when it is missing.
+        validation.set_required_spec_claims(&["iss", "aud", "sub", "exp"]);
+        validation.set_issuer(&[expected.issuer]);
+        validation.set_audience(&[expected.client_id]);
+        validation.validate_nbf = true;
+    });
+    check_claims(claims?, expected)
+}
+
+/// Returns the claims of a token that one of these keys has signed, whatever they say.
+pub fn verify_signature(token: &str, keys: &[Jwk]) -> Result<Value, Invalid> {
+    decode(token, keys, |validation| {
+        validation.required_spec_claims.clear();
+        (validation.validate_exp, validation.validate_aud) = (false, false);
+    })
+}
+
+pub fn subject(claims: &Value) -> Option<&str> {
+    claims["sub"]
+        .as_str()
+        .filter(|it| (1..=255).contains(&it.len()) && !it.contains(char::is_control))
+}
+
+fn decode(
+    token: &str,
+    keys: &[Jwk],
+    set_rules: impl Fn(&mut Validation),
+) -> Result<Value, Invalid> {
     // This only fails if the provider is already installed.
     let _ = RING.install_default();
     let header = jsonwebtoken::decode_header(token).ok();
     let header = header.filter(|it| matches!(it.alg, Algorithm::RS256 | Algorithm::ES256));
     let header = header.ok_or(Invalid::Other("it is signed by neither RS256 nor ES256".into()))?;
     let mut validation = Validation::new(header.alg);
-    // A claim that is not required passes when it is missing.
-    validation.set_required_spec_claims(&["iss", "aud", "sub", "exp"]);
-    validation.set_issuer(&[expected.issuer]);
-    validation.set_audience(&[expected.client_id]);
-    validation.validate_nbf = true;
+    set_rules(&mut validation);
     let named = keys.iter().filter(|key| header.kid.is_none() || key.common.key_id == header.kid);
     let usable = named.filter_map(|key| DecodingKey::from_jwk(key).ok());
     for key in usable.filter(|key| key.family() == header.alg.family()) {
         match jsonwebtoken::decode::<Value>(token, &key, &validation) {
-            Ok(decoded) => return check_claims(decoded.claims, expected),
+            Ok(decoded) => return Ok(decoded.claims),
             Err(error) if *error.kind() == ErrorKind::InvalidSignature => {}
             Err(error) => return Err(Invalid::Other(error.to_string())),
         }
@@ -80,12 +106,11 @@ pub fn validate(token: &str, keys: &[Jwk], expected: &Expected<'_>) -> Result<Va
 }
 
 fn check_claims(claims: Value, expected: &Expected<'_>) -> Result<Value, Invalid> {
-    let is_subject = |sub: &str| (1..=255).contains(&sub.len()) && !sub.contains(char::is_control);
     let rules = [
         ("iss", claims["iss"] == expected.issuer),
         ("nonce", claims["nonce"] == expected.nonce),
         ("azp", claims["azp"].is_null() || claims["azp"] == expected.client_id),
-        ("sub", claims["sub"].as_str().is_some_and(is_subject)),
+        ("sub", subject(&claims).is_some()),
     ];
     match rules.into_iter().find(|(_, holds)| !holds) {
         Some((claim, _)) => Err(Invalid::Other(format!("its `{claim}` is wrong"))),

@@ -15,6 +15,7 @@ pub mod bearer_token;
 mod bucket_login;
 pub mod external_login;
 mod id_token;
+mod issuer_documents;
 pub mod ldap;
 mod ldap_bind_pause;
 mod ldap_tls;
@@ -24,6 +25,8 @@ pub mod login_throttle;
 pub mod oidc;
 pub mod password;
 pub mod totp;
+pub mod workload_issuer;
+mod workload_login;
 
 pub use audit_event_aggregation::AccessAuditEventKind;
 pub use password::{PasswordError, check_imported_hash};

@@ -92,6 +92,9 @@ fn login_status_at(
     let revoked = match &caller.via {
         AuthMethod::Bearer { token_id, .. } => auth::bearer_token::is_revoked(state, token_id),
         AuthMethod::ApiToken { id, .. } => !state.api_tokens.contains_key(id.as_str()),
+        AuthMethod::Workload(it) => {
+            state.check_trust(&caller.user, &it.issuer, &it.claims).is_err()
+        }
         AuthMethod::Certificate { issuers, .. } => !accepts_client_cert(state, issuers),
         // A connection that a password has opened has no expiry.
         AuthMethod::Basic => state.needs_code(&caller.user),

@@ -5,6 +5,7 @@ use super::config_secrets::decrypt_secret;
 use super::peer_request::{PeerRequest, Refusal, Route};
 use crate::auth::ldap::{self, Directory, Person};
 use crate::auth::oidc::Provider;
+use crate::auth::workload_issuer::WorkloadIssuer;
 use crate::local::secret_wrapper::Secret;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -15,6 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tiebeam_core::State;
+use tiebeam_core::config::tree::TreeNode;
 use tiebeam_core::feature_level::LIFECYCLE;
 use tiebeam_jobs::shared::sign_on::{Identity, SECTION, Source};
 
@@ -49,6 +51,7 @@ type Cached<T> = Mutex<Option<(u64, Arc<T>)>>;
 pub struct SignOn {
     directory: Cached<Directory>,
     provider: Cached<Provider>,
+    issuers: Mutex<BTreeMap<String, Arc<WorkloadIssuer>>>,
     faults: Mutex<BTreeMap<Fault, Occurrence>>,
 }
 
@@ -80,6 +83,22 @@ impl Engine {
 
     pub fn provider(&self) -> Result<Arc<Provider>, String> {
         self.sign_on_client(&self.sign_on.provider, Fault::Provider, "client_secret", Provider::new)
+    }
+
+    /// It keeps its keys through a change of `teams`, because the issuer may be down then.
+    pub fn workload_issuer(
+        &self,
+        name: &str,
+        entry: &TreeNode,
+    ) -> Result<Arc<WorkloadIssuer>, String> {
+        let mut issuers = self.sign_on.issuers.lock();
+        if let Some(issuer) = issuers.get(name).filter(|it| it.has_source_of(entry)) {
+            return Ok(issuer.clone());
+        }
+        let (issuer, state) = (Arc::new(WorkloadIssuer::new(name, entry)?), self.applied.state());
+        issuers.retain(|name, _| state.issuer(name).is_some());
+        issuers.insert(name.to_owned(), issuer.clone());
+        Ok(issuer)
     }
 
     fn sign_on_client<S: DeserializeOwned, T>(

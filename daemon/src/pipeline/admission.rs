@@ -139,7 +139,7 @@ impl Origin<'_> {
             Origin::Child(parent, _) => (format!("job {}", parent.job), None),
             Origin::Schedule(_) | Origin::Controller(_) => ("master".to_owned(), None),
         };
-        engine.auth.audit_denial(user, &source, job, AccessDetails { token, path });
+        engine.auth.audit_denial(user, &source, job, AccessDetails { token, path, reason: None });
     }
 }
 

@@ -69,6 +69,17 @@ fn note_token_issuer(state: &State, call: &mut AdmittedJobCall) {
     }
 }
 
+/// GitLab and GitHub say who has started a pipeline.
+fn note_actor(context: &RpcCallContext, call: &mut AdmittedJobCall) {
+    if let Some(AuthMethod::Workload(workload)) = context.caller.as_ref().map(|it| &it.via)
+        && let Some(actor) =
+            ["user_login", "actor"].iter().find_map(|it| workload.claims[it].as_str())
+    {
+        let actor = tiebeam_proto::error::shown(actor);
+        Arc::make_mut(&mut call.request).headers.insert(request_headers::ACTOR.into(), actor);
+    }
+}
+
 /// A permit becomes the call's only right. State checks that right at the submission, at the start
 /// and before the first request to a device.
 fn exempt(call: &mut AdmittedJobCall, exemption: Exemption) {
@@ -93,6 +104,7 @@ pub(super) fn check(
     let state = engine.applied.state();
     if call.kwargs.dry_run {
         note_token_issuer(&state, call);
+        note_actor(context, call);
     }
     if approvals::group(&state.config).is_none()
         || call.kwargs.dry_run

@@ -62,10 +62,10 @@ pub struct ForwardedCall {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ForwardedCallerIdentity {
     pub user: String,
-    /// The authentication method: `basic`, `bearer`, `api_token`, `certificate` or `unix`.
+    /// The [name](AuthMethod::name) of the authentication method.
     pub via: String,
     /// The credential that was used, depending on `via`: a bearer token's id, an API token's id and
-    /// name, the certificate's subject, or the uid.
+    /// name, a workload as JSON, the certificate's subject, or the uid.
     pub detail: String,
     /// Expiry of the credential, in cluster time.
     #[serde(default)]
@@ -87,6 +87,7 @@ impl ForwardedCallerIdentity {
             AuthMethod::Basic => String::new(),
             AuthMethod::Bearer { token_id, .. } => token_id.clone(),
             AuthMethod::ApiToken { id, name } => format!("{id} {name}"),
+            AuthMethod::Workload(workload) => json!(**workload).to_string(),
             AuthMethod::Certificate { subject, .. } => subject.clone(),
             AuthMethod::Unix { uid, .. } => uid.to_string(),
         };
@@ -113,6 +114,7 @@ impl ForwardedCallerIdentity {
                 let (id, name) = self.detail.split_once(' ')?;
                 AuthMethod::ApiToken { id: id.to_owned(), name: name.to_owned() }
             }
+            "workload" => AuthMethod::Workload(Arc::new(serde_json::from_str(&self.detail).ok()?)),
             "certificate" => {
                 AuthMethod::Certificate { subject: self.detail, issuers: self.issuers }
             }

@@ -1,4 +1,4 @@
-//! Sends a login to the authenticator, the LDAP directory or the OIDC provider.
+//! Sends a login to the authenticator, the LDAP directory, the OIDC provider or an issuer's keys.
 
 use crate::auth::external_login::{Denial, PasswordAttempt, Verified, unavailable};
 use crate::auth::ldap::{Directory, Refusal};
@@ -8,12 +8,15 @@ use crate::controllers::user_sync;
 use crate::engine::sign_on::{Fault, ldap_identity};
 use crate::engine::{Engine, login_validity};
 use std::sync::Arc;
+use std::time::Instant;
 use tiebeam_core::State;
 use tiebeam_core::access::api_tokens::{is_token, split_token};
+use tiebeam_core::access::workloads::{ISSUER, ISSUERS};
 use tiebeam_core::config::validation::is_user_name;
 use tiebeam_core::feature_level::LIFECYCLE;
 use tiebeam_jobs::shared::sign_on::{Identity, Source, redirect_uris};
 use tiebeam_proto::error::shown;
+use tiebeam_proto::jwt;
 use tiebeamd_front::service_trait::{LoginError, RequestCredentials};
 
 const LOGGED_GROUPS_MAX: usize = 10;
@@ -61,6 +64,9 @@ pub(super) async fn first_factor(
                 return Box::pin(by_directory(engine, (user, &name), password, source)).await;
             }
         }
+        RequestCredentials::Bearer(text) if jwt::is_jwt(text) => {
+            return Box::pin(by_signed_token(engine, text, source, may_lack_login)).await;
+        }
         RequestCredentials::Bearer(text) => {
             token_id = split_token(text).map(|(id, _)| id.to_owned())
         }
@@ -84,6 +90,50 @@ pub(super) async fn first_factor(
         // A client gives up after 401, and tries another node after 503.
         Err(_) if may_lack_login => Err(LoginError::NoMaster),
         Err(_) => Err(LoginError::Wrong),
+    }
+}
+
+async fn by_signed_token(
+    engine: &Arc<Engine>,
+    token: &str,
+    source: &str,
+    may_lack_login: bool,
+) -> Result<AuthenticatedLogin, LoginError> {
+    let began = Instant::now();
+    let claims = jwt::unverified_claims(token).unwrap_or_default();
+    let mut is_current = engine.is_master() && !may_lack_login;
+    loop {
+        let (state, mut refused, mut lacks_keys) = (engine.applied.state(), None, false);
+        let issuers = state.config.children(&ISSUERS);
+        // Two Kubernetes clusters may share one `iss`.
+        let issuers = Vec::from_iter(
+            issuers.filter(|it| it.1.string_field(ISSUER) == claims["iss"].as_str()),
+        );
+        for (name, entry) in issuers {
+            match async { engine.workload_issuer(name, entry)?.verify(token).await }.await {
+                Ok(Some(workload)) => {
+                    match engine.auth.admit_workload(&state, &workload, source).await {
+                        Ok(login) => return Ok(login),
+                        Err(why) => refused = Some((workload, why)),
+                    }
+                }
+                Ok(None) => {}
+                Err(_) => lacks_keys = true,
+            }
+        }
+        // A client deletes its cache after 401, and tries another node after 503.
+        if lacks_keys && refused.is_none() {
+            return Err(unavailable("the token's issuer"));
+        }
+        if is_current {
+            engine.auth.reject_workload(&state, refused, (source, began)).await;
+            return Err(LoginError::Wrong);
+        }
+        // A follower that lags may not know a new trust yet.
+        is_current = engine.catch_up_to(began.into()).await;
+        if !is_current {
+            return Err(LoginError::NoMaster);
+        }
     }
 }
 

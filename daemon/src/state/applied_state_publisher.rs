@@ -66,7 +66,8 @@ pub struct ClusterEventPage {
 }
 
 /// The configuration sections that the daemon itself depends on.
-const SYSTEM_SECTIONS: [&str; 6] = ["cluster", "groups", "nodes", "settings", "ssl", "users"];
+const SYSTEM_SECTIONS: [&str; 7] =
+    ["cluster", "groups", "nodes", "settings", "sign_on", "ssl", "users"];
 
 /// Whether two States are equal in the fields that `watch_cluster_changes` watches. Config sections
 /// are compared by pointer, because unchanged sections are shared.

@@ -12,8 +12,10 @@ use std::time::Duration;
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::keys::KeyMatch;
-use tiebeamd_front::service_trait::RpcCallContext;
+use tiebeamd_front::service_trait::{AuthMethod, RpcCallContext};
 use tokio::time::Instant;
+
+const RENEWAL_MARGIN: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Consistency {
@@ -87,6 +89,15 @@ pub(super) async fn confirm(
     Ok((masters.map_err(|error| error.to_rpc_error(true))?, false))
 }
 
+/// A workload gets an ordinary answer before its token expires, and calls again with the next one.
+/// A call in the last moment waits for the expiry itself, so that no client spins.
+fn time_to_renew(engine: &Engine, call: &RpcCallContext) -> Option<Duration> {
+    let caller = call.caller.as_ref().filter(|it| matches!(it.via, AuthMethod::Workload(_)))?;
+    let left =
+        Duration::from_micros(caller.expires_us?.saturating_sub(engine.applied.cluster_time_us()));
+    Some(if left > 2 * RENEWAL_MARGIN { left - RENEWAL_MARGIN } else { left })
+}
+
 /// Waits until `is_due` says so or fails for a confirmed State, or until the time is over. It has
 /// passed the State that is returned. `None` means that the login is revoked or the node stops.
 pub(super) async fn wait_until<E: From<RpcError>, F: Future<Output = Result<bool, E>>>(
@@ -99,7 +110,8 @@ pub(super) async fn wait_until<E: From<RpcError>, F: Future<Output = Result<bool
     let needs_master = consistency == Consistency::Master;
     let needs_majority = consistency != Consistency::Stale;
     let begun = Instant::now();
-    let mut until = engine.shared_read_index.align(begun, until);
+    let until = engine.shared_read_index.align(begun, until);
+    let mut until = time_to_renew(engine, call).map_or(until, |left| until.min(begun + left));
     let may_become_stale = !needs_majority && !*engine.cluster.isolated.borrow();
     let mut role = engine.role.clone();
     let watch = async {

@@ -8,7 +8,7 @@ use crate::engine::login_validity;
 use crate::pipeline::submit::format_request_source;
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::{ErrorCode, RpcError};
-use tiebeamd_front::service_trait::WebSocketLoginValidity;
+use tiebeamd_front::service_trait::{AuthMethod, WebSocketLoginValidity};
 
 pub(super) struct Refusal {
     pub error: Box<RpcError>,
@@ -45,8 +45,15 @@ pub(super) fn check_ending<T>(
             .hint(format!("the user needs a permit for config_get on {path}{hint}"))
     })?;
     // The login was checked before the read index, and so on an older State.
-    let login = call.caller.as_ref().map(|caller| login_validity::login_status(engine, caller));
-    if login != Some(WebSocketLoginValidity::Valid) {
+    let is_valid = call.caller.as_ref().is_some_and(|caller| {
+        match login_validity::login_status(engine, caller) {
+            WebSocketLoginValidity::Valid => true,
+            // Its wait has ended with its token.
+            WebSocketLoginValidity::Expired => matches!(caller.via, AuthMethod::Workload(_)),
+            WebSocketLoginValidity::Revoked => false,
+        }
+    });
+    if !is_valid {
         return Err(RpcError::new(ErrorCode::LoginRequired, "the login has ended"));
     }
     reading

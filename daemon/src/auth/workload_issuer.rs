@@ -1,0 +1,128 @@
+//! One issuer's keys on this node, and the tokens that they have verified.
+
+use super::id_token::{self, Invalid};
+use super::issuer_documents::{Documents, KEYS_MIN_AGE, MAX_AGE, keys_of_set};
+use jsonwebtoken::jwk::Jwk;
+use parking_lot::Mutex;
+use ring::digest::{SHA256, digest};
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tiebeam_core::access::workloads::ISSUER;
+use tiebeam_core::config::tree::TreeNode;
+use tiebeamd_front::service_trait::Workload;
+
+/// The keys of an issuer that is down count for this long.
+const KEPT_FOR: Duration = Duration::from_secs(86_400);
+const VERIFIED_MAX: usize = 10_000;
+/// The fields of an issuer's entry that say where its keys come from.
+const SOURCE_FIELDS: [&str; 3] = [ISSUER, "keys", "authority"];
+
+struct Keys {
+    read: Instant,
+    all: Vec<Jwk>,
+    /// By the token's hash.
+    verified: Mutex<HashMap<Vec<u8>, Arc<Workload>>>,
+}
+
+impl Keys {
+    fn new(all: Vec<Jwk>) -> Arc<Keys> {
+        Arc::new(Keys { read: Instant::now(), all, verified: Mutex::default() })
+    }
+
+    fn verify(&self, issuer: &str, token: &str) -> Result<Arc<Workload>, Invalid> {
+        let hash = digest(&SHA256, token.as_bytes());
+        if let Some(known) = self.verified.lock().get(hash.as_ref()) {
+            return Ok(known.clone());
+        }
+        let claims = id_token::verify_signature(token, &self.all)?;
+        let name = format!("{issuer}:{}", id_token::subject(&claims).unwrap_or_default());
+        let workload = Arc::new(Workload { issuer: issuer.to_owned(), name, claims });
+        let mut verified = self.verified.lock();
+        if verified.len() >= VERIFIED_MAX {
+            verified.clear();
+        }
+        verified.insert(hash.as_ref().to_vec(), workload.clone());
+        Ok(workload)
+    }
+}
+
+pub struct WorkloadIssuer {
+    name: String,
+    source: [Option<String>; 3],
+    /// `None` if the entry has the keys.
+    documents: Option<Documents>,
+    keys: Mutex<Option<Arc<Keys>>>,
+    /// The last attempt to read the keys. It is locked during the next one.
+    attempt: tokio::sync::Mutex<Option<(Instant, Result<(), String>)>>,
+}
+
+impl WorkloadIssuer {
+    pub fn new(name: &str, entry: &TreeNode) -> Result<WorkloadIssuer, String> {
+        let fields @ [issuer, given, authority] = SOURCE_FIELDS.map(|it| entry.string_field(it));
+        let keys = given
+            .map(|text| Keys::new(keys_of_set(&serde_json::from_str(text).unwrap_or_default())));
+        let documents =
+            keys.is_none().then(|| Documents::new(issuer.unwrap_or_default(), authority));
+        Ok(WorkloadIssuer {
+            name: name.to_owned(),
+            source: fields.map(|it| it.map(str::to_owned)),
+            documents: documents.transpose()?,
+            keys: Mutex::new(keys),
+            attempt: Default::default(),
+        })
+    }
+
+    pub fn has_source_of(&self, entry: &TreeNode) -> bool {
+        SOURCE_FIELDS
+            .iter()
+            .zip(&self.source)
+            .all(|(name, own)| entry.string_field(name) == own.as_deref())
+    }
+
+    fn known_keys(&self) -> Option<Arc<Keys>> {
+        self.keys
+            .lock()
+            .clone()
+            .filter(|it| self.documents.is_none() || it.read.elapsed() < KEPT_FOR)
+    }
+
+    /// Callers need no login, so they share one attempt and its result.
+    async fn read_keys(&self) -> Result<(), String> {
+        let Some(documents) = &self.documents else { return Ok(()) };
+        let mut attempt = self.attempt.lock().await;
+        if let Some((_, result)) = attempt.as_ref().filter(|(at, _)| at.elapsed() < KEYS_MIN_AGE) {
+            return result.clone();
+        }
+        let result =
+            documents.read_keys().await.map(|all| *self.keys.lock() = Some(Keys::new(all)));
+        if let Err(why) = &result {
+            tracing::warn!(issuer = self.name, why, "the issuer's keys cannot be read");
+        }
+        *attempt = Some((Instant::now(), result.clone()));
+        result
+    }
+
+    /// `None` if this issuer has not signed the token.
+    ///
+    /// # Errors
+    /// The token needs a key that cannot be read now.
+    pub async fn verify(self: Arc<Self>, token: &str) -> Result<Option<Arc<Workload>>, String> {
+        let known = self.known_keys();
+        let is_old = self.documents.is_some()
+            && known.as_ref().is_some_and(|it| it.read.elapsed() > MAX_AGE);
+        let result = known.map_or(Err(Invalid::Signature), |keys| keys.verify(&self.name, token));
+        let is_unknown = matches!(result, Err(Invalid::Signature));
+        if !is_unknown && !is_old {
+            return Ok(result.ok());
+        }
+        // A caller who hangs up must not cancel this, and one with a known key need not wait.
+        let own = self.clone();
+        let reading = tokio::spawn(async move { own.read_keys().await });
+        if !is_unknown {
+            return Ok(result.ok());
+        }
+        reading.await.map_err(|error| error.to_string())??;
+        Ok(self.known_keys().and_then(|keys| keys.verify(&self.name, token).ok()))
+    }
+}
