@@ -16,8 +16,10 @@ pub enum ExportFormat {
     Json,
     /// A .env file for a shell, Compose or python-dotenv
     Env,
-    /// A file for `docker run --env-file` or `kubectl --from-env-file`, which has no quotes
+    /// A file for `docker run --env-file`, which has no quotes
     Docker,
+    /// A Secret for `kubectl apply`, with the variables of `config env`
+    Kubernetes,
 }
 
 /// Returns `None` if no spelling gives a shell and python-dotenv the same value.
@@ -95,14 +97,16 @@ fn line(format: ExportFormat, variable: &Variable) -> Result<String, &'static st
     Ok(format!("{name}={text}\n"))
 }
 
-/// Returns the file's text.
+/// Returns the file's text. For Kubernetes, `values` is the manifest.
 ///
 /// # Errors
 /// The keys whose names or values the format cannot hold.
 pub fn write(format: ExportFormat, values: &Map<String, Value>) -> Result<String, Unfit> {
     match format {
         ExportFormat::Yaml => return Ok(jobfile::yaml(&values.clone().into())),
-        ExportFormat::Json => return Ok(format!("{:#}\n", Value::from(values.clone()))),
+        ExportFormat::Json | ExportFormat::Kubernetes => {
+            return Ok(format!("{:#}\n", Value::from(values.clone())));
+        }
         ExportFormat::Env | ExportFormat::Docker => {}
     }
     let (mut text, mut unfit, mut by_name) = (String::new(), Unfit::new(), BTreeMap::new());

@@ -128,6 +128,20 @@ impl Collector {
     }
 }
 
+/// Each variable that this command would set without flags, by its name.
+pub(super) fn plain_variables(
+    session: &mut CliSession,
+    paths: &[String],
+) -> Result<Variables, CliError> {
+    let paths =
+        Result::from_iter(paths.iter().map(|it| parse_path(it))).map_err(CliError::usage)?;
+    let command =
+        Command { paths, prefix: None, keep_case: false, cache: None, program: Vec::new() };
+    let reading = layers::read(session, &command.paths, true)?;
+    layers::check_present(&reading)?;
+    command.variables(&reading)
+}
+
 impl Command {
     /// What the merge leaves of each path. A single value counts as a map with its own name.
     fn surviving(&self, reading: &Reading) -> Vec<(String, Value)> {

@@ -33,6 +33,9 @@ pub struct Command {
     /// Also print the secrets, in clear
     #[arg(long)]
     reveal: bool,
+    /// The Secret's name, for --format kubernetes
+    #[arg(long, value_name = "NAME", required_if_eq("format", "kubernetes"))]
+    name: Option<String>,
 }
 
 /// Takes the hashes of secrets out of a map, and returns their paths.
@@ -118,7 +121,18 @@ impl Command {
     }
 
     pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
-        let mut values = self.read(session)?;
+        let is_secret = self.format == Some(ExportFormat::Kubernetes);
+        let mut values = match &self.name {
+            None => self.read(session)?,
+            Some(_) if !is_secret => {
+                return Err(CliError::usage("--name needs --format kubernetes"));
+            }
+            // Applying a Secret without its secrets would delete them there.
+            Some(_) if !self.reveal => {
+                return Err(CliError::usage("--format kubernetes needs --reveal"));
+            }
+            Some(name) => super::kubernetes_secret::manifest(session, name, &self.paths)?,
+        };
         let mut secrets = remove_secrets(self.path(), &mut values);
         let by_default = if session.screen.json { ExportFormat::Json } else { ExportFormat::Yaml };
         let text = export::write(self.format.unwrap_or(by_default), &values).map_err(|unfit| {

@@ -11,6 +11,7 @@ pub mod get;
 pub mod import;
 mod import_file;
 pub mod keys;
+mod kubernetes_secret;
 mod large_import;
 mod layers;
 pub mod log;
