@@ -484,7 +484,7 @@ impl Client {
     }
 
     pub(crate) fn use_token(&self, token: Secret) {
-        self.caller.set_credentials(ClientCredentials::Token { token, file: None });
+        self.caller.set_credentials(ClientCredentials::Token { token, source: None });
     }
 
     /// Revokes a token.

@@ -1,7 +1,7 @@
 //! Builds a client from addresses, a CA certificate, credentials and timeouts.
 
 use crate::async_client::Client;
-use crate::credentials::ClientCredentials;
+use crate::credentials::{ClientCredentials, TokenSource, run_token_command};
 use crate::error::Error;
 use crate::http_transport::ClientHttpTransport;
 use crate::known_nodes::KnownClusterNodes;
@@ -31,18 +31,25 @@ pub struct ClientBuilder {
 enum ClientCredentialSource {
     Given(Secret),
     File(PathBuf),
+    Command(Secret),
 }
 
 impl ClientCredentialSource {
     /// The path stays valid if the program changes its working directory.
-    fn path(&self) -> Option<PathBuf> {
-        let ClientCredentialSource::File(path) = self else { return None };
-        std::path::absolute(path).ok()
+    fn renewable(&self) -> Option<TokenSource> {
+        match self {
+            ClientCredentialSource::Given(_) => None,
+            ClientCredentialSource::File(path) => {
+                std::path::absolute(path).ok().map(TokenSource::File)
+            }
+            ClientCredentialSource::Command(line) => Some(TokenSource::Command(line.clone())),
+        }
     }
 
     fn read(self, what: &'static str) -> Result<Secret, Error> {
         match self {
             ClientCredentialSource::Given(secret) => Ok(secret),
+            ClientCredentialSource::Command(line) => run_token_command(&line),
             ClientCredentialSource::File(path) => Secret::read(&path)
                 .map_err(|source| Error::File { what, path, source: source.into() }),
         }
@@ -114,10 +121,16 @@ impl ClientBuilder {
         self
     }
 
-    /// A file that holds a token. It is read again when the cluster refuses that token.
+    /// A file that holds a token. It is read again when the cluster refuses that token, and before
+    /// each call if it holds a JWT.
     #[must_use]
     pub fn token_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.token = Some(ClientCredentialSource::File(path.into()));
+        self
+    }
+
+    pub(crate) fn token_command(mut self, line: Secret) -> Self {
+        self.token = Some(ClientCredentialSource::Command(line));
         self
     }
 
@@ -201,9 +214,10 @@ impl ClientBuilder {
             }
         };
         let credentials = match (self.token, self.user, self.password) {
-            (Some(token), _, _) => {
-                ClientCredentials::Token { file: token.path(), token: token.read("token file")? }
-            }
+            (Some(token), _, _) => ClientCredentials::Token {
+                source: token.renewable(),
+                token: token.read("token file")?,
+            },
             (None, Some(user), Some(password)) => {
                 ClientCredentials::Password { user, password: password.read("password file")? }
             }

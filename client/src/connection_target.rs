@@ -119,6 +119,8 @@ pub struct ClusterConnectionTarget {
     pub password_file: Option<PathBuf>,
     /// A file with a token.
     pub token_file: Option<PathBuf>,
+    /// A line for `sh` that prints a token.
+    pub token_command: Option<String>,
     /// Client certificate and key.
     pub certificate: Option<(PathBuf, PathBuf)>,
     /// Whether to withhold the client certificate that is saved in `client.yaml`. It is withheld if
@@ -344,7 +346,14 @@ pub fn resolve_target(
     ];
     let given = options.cert.clone().zip(options.key.clone());
     let stored = file.cert.clone().zip(file.key.clone()).filter(|_| known);
-    let login = logins.into_iter().find(|(token, password)| token.is_some() || password.is_some());
+    let has_file = |(token, password): &(Option<PathBuf>, Option<PathBuf>)| {
+        token.is_some() || password.is_some()
+    };
+    target.token_command = variable("TOKEN_COMMAND").filter(|_| !logins[..2].iter().any(has_file));
+    let login = match target.token_command {
+        Some(_) => Some((None, None)),
+        None => logins.into_iter().find(has_file),
+    };
     target.foreign_cert = other && given.is_none() && login.is_none();
     if !known && given.is_none() && login.is_none() {
         target.login_cluster = file.describe_saved_login_cluster();
@@ -364,7 +373,7 @@ impl ClusterConnectionTarget {
     ) -> Result<(), Error> {
         let has = |name: &str| options.socket.is_none() && env.variables.contains_key(name);
         let logins = [
-            ("token", options.token_file.is_some() || has("TOKEN_FILE")),
+            ("token", options.token_file.is_some() || has("TOKEN_FILE") || has("TOKEN_COMMAND")),
             ("password", options.password_file.is_some() || has("PASSWORD_FILE")),
             ("certificate", self.certificate.is_some()),
             ("user name", options.user.is_some() || has("USER")),
@@ -395,6 +404,9 @@ impl ClusterConnectionTarget {
         }
         if let Some(user) = self.user {
             builder = builder.user(user);
+        }
+        if let Some(line) = self.token_command {
+            builder = builder.token_command(crate::Secret::new(line));
         }
         if let Some(path) = self.token_file {
             builder = builder.token_file(path);

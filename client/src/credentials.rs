@@ -5,6 +5,9 @@ use crate::secret::Secret;
 use base64::Engine;
 use http::header::HeaderValue;
 use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::time::UNIX_EPOCH;
+use tiebeam_proto::jwt;
 use zeroize::Zeroizing;
 
 #[derive(Clone, Debug)]
@@ -14,7 +17,36 @@ pub(crate) enum ClientCredentials {
     /// HTTP Basic.
     Password { user: String, password: Secret },
     /// HTTP Bearer.
-    Token { token: Secret, file: Option<PathBuf> },
+    Token { token: Secret, source: Option<TokenSource> },
+}
+
+/// Where the next token comes from.
+#[derive(Clone, Debug)]
+pub(crate) enum TokenSource {
+    File(PathBuf),
+    /// A line for `sh`, which prints the token.
+    Command(Secret),
+}
+
+/// A command runs again when its JWT has fewer seconds left.
+const RENEWAL_MARGIN_S: f64 = 60.0;
+
+pub(crate) fn run_token_command(line: &Secret) -> Result<Secret, Error> {
+    let failure = |why: String| Error::Settings {
+        message: format!("TIEBEAM_TOKEN_COMMAND {why}"),
+        hint: Some("it must print one token, and exit with 0".to_owned()),
+    };
+    let mut command = Command::new("sh");
+    command.args(["-c", line.expose()]).stdin(Stdio::null()).stderr(Stdio::inherit());
+    let ended = command.output().map_err(|error| failure(format!("cannot start: {error}")))?;
+    let printed = Zeroizing::new(ended.stdout);
+    match std::str::from_utf8(&printed).map(str::trim) {
+        _ if !ended.status.success() => Err(failure(format!("has failed with {}", ended.status))),
+        Ok(token) if !token.is_empty() && !token.contains(char::is_whitespace) => {
+            Ok(Secret::new(token))
+        }
+        _ => Err(failure("has printed no token, or more than that".to_owned())),
+    }
 }
 
 impl ClientCredentials {
@@ -36,14 +68,27 @@ impl ClientCredentials {
         Ok(Some(value))
     }
 
-    /// Reads the token's file again. The token stays while that file is missing or empty.
+    /// A JWT lives for minutes. Waiting for its refusal would record a failed login each time.
+    pub(crate) fn is_due_for_reload(&self) -> bool {
+        let ClientCredentials::Token { token, source: Some(source) } = self else { return false };
+        let expires_soon = || {
+            let end = jwt::unverified_claims(token.expose())?["exp"].as_f64()?;
+            Some(end - UNIX_EPOCH.elapsed().ok()?.as_secs_f64() < RENEWAL_MARGIN_S)
+        };
+        jwt::is_jwt(token.expose())
+            && (matches!(source, TokenSource::File(_)) || expires_soon() == Some(true))
+    }
+
+    /// Gets the token again. The old one stays while its file is missing or empty, or its command
+    /// fails.
     pub(crate) fn reload(&mut self) {
-        // A pipe cannot be read twice.
-        if let ClientCredentials::Token { token, file: Some(path) } = self
-            && path.is_file()
-            && let Ok(new) = Secret::read(path)
-            && !new.expose().is_empty()
-        {
+        let ClientCredentials::Token { token, source: Some(source) } = self else { return };
+        let new = match source {
+            // A pipe cannot be read twice.
+            TokenSource::File(path) => path.is_file().then(|| Secret::read(path).ok()).flatten(),
+            TokenSource::Command(line) => run_token_command(line).ok(),
+        };
+        if let Some(new) = new.filter(|it| !it.expose().is_empty()) {
             *token = new;
         }
     }

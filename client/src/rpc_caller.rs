@@ -427,6 +427,9 @@ impl RetryingRpcSender {
     }
 
     pub(crate) fn authorization_header(&self) -> Result<Option<HeaderValue>, Error> {
+        if self.credentials.read().is_due_for_reload() {
+            self.credentials.write().reload();
+        }
         self.credentials.read().header()
     }
 

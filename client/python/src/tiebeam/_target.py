@@ -30,6 +30,7 @@ Authority = Union[PathText, ssl.SSLContext, None]
 PORT_DEFAULT = 20003
 """The port of a URL that names none."""
 _TOKEN = re.compile("[!-~]+")
+_JWT = re.compile(r"eyJ[^.]*\.eyJ")
 
 
 def _read_text(path: PathText) -> str:
@@ -67,6 +68,9 @@ class Credentials:
 
     def header(self) -> str | None:
         """The `Authorization` header, or `None` if only a client certificate can authenticate."""
+        # A JWT lives for minutes. Waiting for its refusal would record a failed login each time.
+        if self.token_file and _JWT.match(self.current() or ""):
+            self.reload()
         with LOCK:
             if self._token is not None:
                 return f"Bearer {self._token}"
@@ -89,7 +93,9 @@ class Credentials:
     def reload(self) -> None:
         """Reads the token's file again. A file that is missing or half written changes nothing."""
         try:
-            token = FileToken.read(self.token_file).strip() if self.token_file else ""
+            # A pipe cannot be read twice.
+            file = self.token_file
+            token = FileToken.read(file).strip() if file and file.is_file() else ""
         except (OSError, ValueError):
             return
         with LOCK:

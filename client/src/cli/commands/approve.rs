@@ -45,6 +45,9 @@ fn render_request(record: &Value, screen: &OutputSettings) -> String {
     let reason = record["reason"].as_str().unwrap_or("no reason is given");
     let mut text =
         format!("{user} wants to run {name}: {}\n", screen.escape_to_single_line(reason));
+    if let Some(actor) = record["request"]["headers"].get(tiebeam_proto::request_headers::ACTOR) {
+        text += &format!("{} has started this pipeline\n", screen.render_inline(actor));
+    }
     let result = &record["result"];
     let plan = &result["result_plan"];
     let mut parts = [record["parameters"].clone(), result["result_output"].clone()];

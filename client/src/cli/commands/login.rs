@@ -81,7 +81,7 @@ impl RunnableSubcommand for LoginCommand {
         let password_file = target.password_file.take();
         // Ignore the saved token. The login request must not carry an old token, and the token's
         // file may no longer exist.
-        target.token_file = None;
+        (target.token_file, target.token_command) = (None, None);
         // Present the saved client certificate even if it belongs to another user. The cluster may
         // require a certificate for the connection, and `user_login` identifies the user by name
         // and password, not by the certificate.
