@@ -38,6 +38,9 @@ impl Authenticator {
     ) {
         let is_stored = self.users.feature_level() >= tiebeam_core::feature_level::SITE_SAFETY;
         let details = if is_stored { details } else { AccessDetails::default() };
+        // An older node would drop the reason, and so archive another record.
+        let has_reasons = self.users.feature_level() >= tiebeam_core::feature_level::WORKLOADS;
+        let details = AccessDetails { reason: details.reason.filter(|_| has_reasons), ..details };
         let collection =
             if kind == AccessAuditEventKind::Login { &self.logins } else { &self.failures };
         let after = self.users.immediate_audit_log_index();

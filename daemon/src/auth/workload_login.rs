@@ -51,9 +51,12 @@ impl Authenticator {
             reason: Some(signed.as_ref().map_or("no issuer's key has signed it", |(_, why)| why)),
             path: None,
         };
-        let kind = AccessAuditEventKind::LoginFailed;
+        let (kind, before) =
+            (AccessAuditEventKind::LoginFailed, self.observations.next_row_number());
         self.record_access(kind, user.unwrap_or_default(), source, Some(&object), details);
         self.delay_rejection("", &LoginThrottleSubnet::from_source(source), began).await;
-        self.wait_for_audit_sync().await;
+        if self.observations.next_row_number() != before {
+            self.wait_for_audit_sync().await;
+        }
     }
 }

@@ -5,6 +5,7 @@ import tiebeam
 
 from consul.agents import administrator
 from lab.cluster import Cluster, wait_for
+from sign_on.logins import token_status
 from upgrade.steps import assert_equal_digests, level, upgrade
 
 pytestmark = [pytest.mark.long, pytest.mark.released]
@@ -38,6 +39,8 @@ def test_locks_wait_for_the_last_node_and_for_a_prefix(older, tmp_path):
         agent = administrator(cluster, first)
 
         make_master(cluster, first)
+        # The old node must archive the same record of this failed login.
+        assert token_status(cluster, "eyJ.eyJ.") == 401
         assert WHY in refusal_of_lock(cluster)
         refused = agent.call("PUT", "/v1/session/create", '{"TTL": "15s"}')
         assert refused.status != 200 and WHY in refused.text, refused
