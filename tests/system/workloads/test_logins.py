@@ -119,7 +119,8 @@ def test_a_trust_that_admits_strangers_or_nobody_is_refused(cluster, shop, user,
 @pytest.mark.parametrize(
     ("params", "field"),
     [
-        ({"issuer": "http://gitlab.invalid"}, "issuer"),
+        ({"issuer": "http://gitlab.invalid", "name": "new"}, "issuer"),
+        ({"issuer": "https://another.invalid"}, "issuer"),
         ({"keys": "apiVersion: v1"}, "keys"),
         ({"keys": json.dumps({"keys": [Key().public() | {"d": "private"}]})}, "keys"),
         ({"teams": {"shop": {}}}, "teams"),
@@ -128,7 +129,7 @@ def test_a_trust_that_admits_strangers_or_nobody_is_refused(cluster, shop, user,
 )
 def test_a_wrong_issuer_is_refused(cluster, shop, params, field):
     with pytest.raises(tiebeam.InvalidParameter) as caught:
-        cluster.exec("user_issuer_set", params, name="gitlab")
+        cluster.exec("user_issuer_set", {"name": "gitlab"} | params)
     assert caught.value.field == field
 
 
@@ -303,3 +304,12 @@ def test_another_lead_approves_the_plan_of_a_pipeline(cluster, gitlab, shop):
         ask(ci, planned := plan(ci, "config_set", {"path": "app/shop/port", "value": 81}))
         grant(lead, planned)
         ci.config_set("app/shop/port", 81, plan=planned)
+
+
+def test_the_undo_of_a_wider_trust_keeps_the_narrower_one(cluster, gitlab, shop):
+    wider = cluster.exec("user_modify", username="ci", trusts=[TRUST | {"project_id": [20, 21]}])
+    cluster.output("config_undo", revision=wider.revision)
+    assert [token_status(cluster, gitlab.token(cluster, project_id=it)) for it in (20, 21)] == [
+        200,
+        401,
+    ]

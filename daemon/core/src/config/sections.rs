@@ -132,7 +132,7 @@ pub static SECTIONS: &[Section] = &[
     define_section(
         "sign_on",
         feature_level::SITE_SAFETY,
-        "user_ldap_set or user_oidc_set",
+        "user_ldap_set, user_oidc_set or user_issuer_set",
         RollbackRule::External,
     ),
     define_section(DEFINITIONS, feature_level::LIFECYCLE, "cluster_apply", RollbackRule::External),

@@ -9,7 +9,7 @@
 use crate::shared::app_config_writes::secret_commitment_digest;
 use serde_json::{Map, Value, json};
 use tiebeam_core::ConfigPath;
-use tiebeam_core::access::workloads::TRUSTS;
+use tiebeam_core::access::workloads::{TRUSTS, is_within};
 use tiebeam_core::config::tree::sealed_secret_digest;
 
 /// The keys of the `ssl` section that form one certificate and are restored only together.
@@ -115,7 +115,9 @@ pub(crate) fn user_after_rollback(
     }
     if let Some(Value::Array(mut trusts)) = entry.remove(TRUSTS) {
         let count = trusts.len();
-        trusts.retain(|trust| now[TRUSTS].as_array().is_some_and(|all| all.contains(trust)));
+        trusts.retain(|trust| {
+            now[TRUSTS].as_array().is_some_and(|all| all.iter().any(|it| is_within(trust, it)))
+        });
         if trusts.len() < count {
             left_out.push(format!("{at}/{TRUSTS}: trusts that were taken out stay out"));
         }

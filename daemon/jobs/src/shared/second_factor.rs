@@ -40,7 +40,9 @@ pub fn needs_fresh_code(config: &ConfigTree, job: &str, params: &Params) -> bool
 }
 
 pub(super) fn schedule_needs_fresh_code(config: &ConfigTree, job: &str, params: &Params) -> bool {
-    WIDE_JOBS.contains(&job) || needs_fresh_code(config, job, params)
+    WIDE_JOBS.contains(&job)
+        || params.contains_key("trusts")
+        || needs_fresh_code(config, job, params)
 }
 
 /// In a cluster that asks for no second factor, a pipeline may still set the other keys of `login`.

@@ -60,6 +60,7 @@ pub(crate) static SET: Job = Job {
         Box::pin(async move {
             let at = path(&ISSUERS).child(SetArgs::read(run.params()).name);
             run.depend_on(&path(&["groups"]));
+            run.depend_on(&path(&["users"]));
             run.set_config(&at, entry(&run.state(), run.params())?).and(Ok(Value::Null))
         })
     },
@@ -127,6 +128,13 @@ fn entry(state: &State, given: &Params) -> Result<Value, RpcError> {
         ));
     }
     let kept = stored.filter(|it| issuer.is_none() || it.string_field(ISSUER) == issuer);
+    let mut users =
+        state.config.children(&["users"]).filter(|_| stored.is_some() && kept.is_none());
+    // Another provider has other projects under the same ids.
+    if let Some((user, _)) = users.find(|it| trusts_of(it.1).iter().any(|it| it[ISSUER] == name)) {
+        let why = format!("{user} trusts the present one; give the new issuer another name");
+        return Err(RpcError::invalid(ISSUER, why));
+    }
     let mut fields =
         with_kept_fields(given, kept.map(|it| it.to_redacted_value()).unwrap_or_default());
     let args = SetArgs::read(&fields);
