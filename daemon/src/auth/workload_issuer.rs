@@ -14,6 +14,8 @@ use tiebeamd_front::service_trait::Workload;
 
 /// The keys of an issuer that is down count for this long.
 const KEPT_FOR: Duration = Duration::from_secs(86_400);
+/// A token with a new key waits at most this long for the next attempt.
+const READ_INTERVAL: Duration = Duration::from_secs(2);
 const VERIFIED_MAX: usize = 10_000;
 /// The fields of an issuer's entry that say where its keys come from.
 const SOURCE_FIELDS: [&str; 3] = [ISSUER, "keys", "authority"];
@@ -28,6 +30,11 @@ struct Keys {
 impl Keys {
     fn new(all: Vec<Jwk>) -> Arc<Keys> {
         Arc::new(Keys { read: Instant::now(), all, verified: Mutex::default() })
+    }
+
+    fn has_key_for(&self, token: &str) -> bool {
+        let id = jsonwebtoken::decode_header(token).ok().and_then(|it| it.kid);
+        id.is_none() || self.all.iter().any(|key| key.common.key_id == id)
     }
 
     fn verify(&self, issuer: &str, token: &str) -> Result<Arc<Workload>, Invalid> {
@@ -87,19 +94,30 @@ impl WorkloadIssuer {
             .filter(|it| self.documents.is_none() || it.read.elapsed() < KEPT_FOR)
     }
 
-    /// Callers need no login, so they share one attempt and its result.
-    async fn read_keys(&self) -> Result<(), String> {
+    /// Makes sure of an attempt that has begun after `since`. Callers need no login, so they share
+    /// attempts, and those keep their distance.
+    async fn read_keys(self: Arc<Self>, since: Instant) -> Result<(), String> {
         let Some(documents) = &self.documents else { return Ok(()) };
         let mut attempt = self.attempt.lock().await;
-        if let Some((_, result)) = attempt.as_ref().filter(|(at, _)| at.elapsed() < KEYS_MIN_AGE) {
-            return result.clone();
+        match attempt.as_ref() {
+            Some((at, result))
+                if *at >= since || result.is_err() && at.elapsed() < KEYS_MIN_AGE =>
+            {
+                return result.clone();
+            }
+            Some((at, _)) => tokio::time::sleep(READ_INTERVAL.saturating_sub(at.elapsed())).await,
+            None => {}
         }
-        let result =
-            documents.read_keys().await.map(|all| *self.keys.lock() = Some(Keys::new(all)));
+        let began = Instant::now();
+        let read = documents.read_keys().await.and_then(|all| match all.is_empty() {
+            true => Err("its set has no key".to_owned()),
+            false => Ok(all),
+        });
+        let result = read.map(|all| *self.keys.lock() = Some(Keys::new(all)));
         if let Err(why) = &result {
             tracing::warn!(issuer = self.name, why, "the issuer's keys cannot be read");
         }
-        *attempt = Some((Instant::now(), result.clone()));
+        *attempt = Some((if result.is_ok() { began } else { Instant::now() }, result.clone()));
         result
     }
 
@@ -108,21 +126,34 @@ impl WorkloadIssuer {
     /// # Errors
     /// The token needs a key that cannot be read now.
     pub async fn verify(self: Arc<Self>, token: &str) -> Result<Option<Arc<Workload>>, String> {
-        let known = self.known_keys();
-        let is_old = self.documents.is_some()
-            && known.as_ref().is_some_and(|it| it.read.elapsed() > MAX_AGE);
-        let result = known.map_or(Err(Invalid::Signature), |keys| keys.verify(&self.name, token));
-        let is_unknown = matches!(result, Err(Invalid::Signature));
-        if !is_unknown && !is_old {
-            return Ok(result.ok());
+        let began = Instant::now();
+        let lately = began.checked_sub(KEYS_MIN_AGE).unwrap_or(began);
+        // A caller who hangs up must not cancel an attempt.
+        let read = |since| tokio::spawn(self.clone().read_keys(since));
+        let age =
+            self.known_keys().filter(|_| self.documents.is_some()).map(|it| it.read.elapsed());
+        if age.is_some_and(|it| it > MAX_AGE) {
+            // A withdrawn key must not pass after an idle hour, and a silent issuer must not hold
+            // up each call.
+            let is_first = self.attempt.try_lock().is_ok_and(|it| matches!(*it, Some((_, Ok(())))));
+            let _ = tokio::time::timeout(
+                if is_first { READ_INTERVAL } else { Duration::ZERO },
+                read(lately),
+            )
+            .await;
         }
-        // A caller who hangs up must not cancel this, and one with a known key need not wait.
-        let own = self.clone();
-        let reading = tokio::spawn(async move { own.read_keys().await });
-        if !is_unknown {
-            return Ok(result.ok());
+        for since in [Some(lately), Some(began), None] {
+            let keys = self.known_keys();
+            match keys.as_ref().map(|keys| (keys, keys.verify(&self.name, token))) {
+                Some((_, Ok(workload))) => return Ok(Some(workload)),
+                Some((_, Err(Invalid::Other(_)))) => break,
+                Some((keys, _)) if since == Some(began) && keys.has_key_for(token) => break,
+                _ => {}
+            }
+            if let Some(since) = since {
+                read(since).await.map_err(|error| error.to_string())??;
+            }
         }
-        reading.await.map_err(|error| error.to_string())??;
-        Ok(self.known_keys().and_then(|keys| keys.verify(&self.name, token).ok()))
+        Ok(None)
     }
 }

@@ -104,6 +104,7 @@ async fn by_signed_token(
     let mut is_current = engine.is_master() && !may_lack_login;
     loop {
         let (state, mut refused, mut lacks_keys) = (engine.applied.state(), None, false);
+        let mut may_be_valid = false;
         let issuers = state.config.children(&ISSUERS);
         // Two Kubernetes clusters may share one `iss`.
         let issuers = Vec::from_iter(
@@ -118,11 +119,15 @@ async fn by_signed_token(
                     }
                 }
                 Ok(None) => {}
-                Err(_) => lacks_keys = true,
+                Err(_) => {
+                    lacks_keys = true;
+                    let user = state.audience_user(&claims).unwrap_or_default();
+                    may_be_valid |= state.check_trust(user, name, &claims).is_ok();
+                }
             }
         }
         // A client deletes its cache after 401, and tries another node after 503.
-        if lacks_keys && refused.is_none() {
+        if may_be_valid || lacks_keys && refused.is_none() {
             return Err(unavailable("the token's issuer"));
         }
         if is_current {

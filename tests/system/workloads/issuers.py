@@ -61,7 +61,9 @@ class _Handler(BaseHTTPRequestHandler):
         issuer = self.server
         issuer.asked.append(self.path)
         discovery = json.dumps({"issuer": issuer.url, "jwks_uri": f"{issuer.url}/keys"})
-        body = (key_set(issuer.key) if self.path == "/keys" else discovery).encode()
+        body = (
+            key_set(*filter(None, [issuer.key])) if self.path == "/keys" else discovery
+        ).encode()
         self.send_response(502 if issuer.is_down else 200)
         self.send_header("content-length", str(len(body)))
         self.end_headers()

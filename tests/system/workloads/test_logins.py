@@ -313,3 +313,12 @@ def test_the_undo_of_a_wider_trust_keeps_the_narrower_one(cluster, gitlab, shop)
         200,
         401,
     ]
+
+
+def test_a_new_key_works_at_once_and_an_empty_set_costs_no_old_one(cluster, gitlab, shop):
+    for _ in range(2):
+        gitlab.key = Key()
+        assert token_status(cluster, token := gitlab.token(cluster)) == 200
+    gitlab.key = None
+    assert token_status(cluster, Key().sign(claims_for(cluster, gitlab.url))) == 503
+    assert token_status(cluster, token) == 200
