@@ -4,9 +4,10 @@ use crate::error::Error;
 use crate::secret::Secret;
 use base64::Engine;
 use http::header::HeaderValue;
+use rustix::process::{Pid, Signal};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 use tiebeam_proto::jwt;
 use zeroize::Zeroizing;
 
@@ -30,6 +31,12 @@ pub(crate) enum TokenSource {
 
 /// A command runs again when its JWT has fewer seconds left.
 const RENEWAL_MARGIN_S: f64 = 60.0;
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+
+fn expires_within(token: &Secret, seconds: f64) -> bool {
+    let end = jwt::unverified_claims(token.expose()).and_then(|claims| claims["exp"].as_f64());
+    end.zip(UNIX_EPOCH.elapsed().ok()).is_some_and(|(end, now)| end - now.as_secs_f64() < seconds)
+}
 
 pub(crate) fn run_token_command(line: &Secret) -> Result<Secret, Error> {
     let failure = |why: String| Error::Settings {
@@ -37,8 +44,15 @@ pub(crate) fn run_token_command(line: &Secret) -> Result<Secret, Error> {
         hint: Some("it must print one token, and exit with 0".to_owned()),
     };
     let mut command = Command::new("sh");
-    command.args(["-c", line.expose()]).stdin(Stdio::null()).stderr(Stdio::inherit());
-    let ended = command.output().map_err(|error| failure(format!("cannot start: {error}")))?;
+    command.args(["-c", line.expose()]).stdin(Stdio::null()).stdout(Stdio::piped());
+    let child = command.spawn().map_err(|error| failure(format!("cannot start: {error}")))?;
+    let (pid, (sender, receiver)) = (Pid::from_child(&child), std::sync::mpsc::channel());
+    std::thread::spawn(move || sender.send(child.wait_with_output()));
+    let Ok(ended) = receiver.recv_timeout(COMMAND_TIMEOUT) else {
+        let _ = rustix::process::kill_process(pid, Signal::KILL);
+        return Err(failure(format!("has not ended in {COMMAND_TIMEOUT:?}")));
+    };
+    let ended = ended.map_err(|error| failure(format!("cannot be read: {error}")))?;
     let printed = Zeroizing::new(ended.stdout);
     match std::str::from_utf8(&printed).map(str::trim) {
         _ if !ended.status.success() => Err(failure(format!("has failed with {}", ended.status))),
@@ -71,25 +85,33 @@ impl ClientCredentials {
     /// A JWT lives for minutes. Waiting for its refusal would record a failed login each time.
     pub(crate) fn is_due_for_reload(&self) -> bool {
         let ClientCredentials::Token { token, source: Some(source) } = self else { return false };
-        let expires_soon = || {
-            let end = jwt::unverified_claims(token.expose())?["exp"].as_f64()?;
-            Some(end - UNIX_EPOCH.elapsed().ok()?.as_secs_f64() < RENEWAL_MARGIN_S)
-        };
         jwt::is_jwt(token.expose())
-            && (matches!(source, TokenSource::File(_)) || expires_soon() == Some(true))
+            && (matches!(source, TokenSource::File(_)) || expires_within(token, RENEWAL_MARGIN_S))
     }
 
     /// Gets the token again. The old one stays while its file is missing or empty, or its command
     /// fails.
-    pub(crate) fn reload(&mut self) {
-        let ClientCredentials::Token { token, source: Some(source) } = self else { return };
+    ///
+    /// # Errors
+    /// The command fails, and the old token has expired. Its refusal would delete a cache.
+    pub(crate) fn reload(&mut self) -> Result<(), Error> {
+        let ClientCredentials::Token { token, source: Some(source) } = self else { return Ok(()) };
         let new = match source {
             // A pipe cannot be read twice.
             TokenSource::File(path) => path.is_file().then(|| Secret::read(path).ok()).flatten(),
-            TokenSource::Command(line) => run_token_command(line).ok(),
+            TokenSource::Command(line) => match run_token_command(line) {
+                Err(error) if expires_within(token, 0.0) => {
+                    return Err(Error::Unreachable {
+                        address: "the token's issuer".into(),
+                        source: error.into(),
+                    });
+                }
+                printed => printed.ok(),
+            },
         };
         if let Some(new) = new.filter(|it| !it.expose().is_empty()) {
             *token = new;
         }
+        Ok(())
     }
 }

@@ -370,7 +370,7 @@ impl RetryingRpcSender {
         call: &OutgoingRpcCall<'_>,
         body: &[u8],
     ) -> Result<Value, CallRetryAction> {
-        let mut address = first;
+        let (mut address, mut is_renewed) = (first, false);
         for _ in 0..HOPS_MAX {
             let login = if call.login { self.authorization_header() } else { Ok(None) };
             let login = login.map_err(CallRetryAction::Final)?;
@@ -407,7 +407,11 @@ impl RetryingRpcSender {
                 }
                 Err(CallRetryAction::Redirect(target)) => address = target,
                 Err(CallRetryAction::Final(Error::Login { .. }))
-                    if call.login && self.has_new_login(login.as_ref()) => {}
+                    if call.login && !is_renewed && self.has_new_login(login.as_ref()) =>
+                {
+                    // A command may print another token each time, so the second refusal is final.
+                    is_renewed = true;
+                }
                 Err(verdict @ CallRetryAction::Final(Error::Rpc(_))) => {
                     self.roster.set_master(Some(address));
                     return Err(verdict);
@@ -428,15 +432,15 @@ impl RetryingRpcSender {
 
     pub(crate) fn authorization_header(&self) -> Result<Option<HeaderValue>, Error> {
         if self.credentials.read().is_due_for_reload() {
-            self.credentials.write().reload();
+            self.credentials.write().reload()?;
         }
         self.credentials.read().header()
     }
 
     /// Whether the token's file, or another task, has a login other than the refused one.
     pub(crate) fn has_new_login(&self, refused: Option<&HeaderValue>) -> bool {
-        self.credentials.write().reload();
-        self.authorization_header().is_ok_and(|login| login.as_ref() != refused)
+        let mut credentials = self.credentials.write();
+        credentials.reload().and(credentials.header()).is_ok_and(|login| login.as_ref() != refused)
     }
 }
 

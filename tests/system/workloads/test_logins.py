@@ -322,3 +322,21 @@ def test_a_new_key_works_at_once_and_an_empty_set_costs_no_old_one(cluster, gitl
     gitlab.key = None
     assert token_status(cluster, Key().sign(claims_for(cluster, gitlab.url))) == 503
     assert token_status(cluster, token) == 200
+
+
+def test_a_revoked_command_loses_its_cache_and_a_failing_one_keeps_it(
+    cluster, gitlab, shop, tmp_path
+):
+    tokens, cache = tmp_path / "tokens", tmp_path / "cache"
+    command = f"head -1 {tokens} && sed -i 1d {tokens}"
+    variables = {"TIEBEAM_TOKEN_COMMAND": command, "PATH": "/usr/bin:/bin"}
+    ci = Shell(variables_without_login(cluster) | variables)
+    start = f"config env app/shop --cache {cache} -- printenv PORT"
+    tokens.write_text("".join(f"{gitlab.token(cluster)}\n" for _ in range(200)))
+    assert ci(start) == "80\n"
+    expired = gitlab.token(cluster, seconds=-1)
+    once = f"test ! -e {tmp_path}/ran && touch {tmp_path}/ran && echo {expired}"
+    assert ci(start, TIEBEAM_TOKEN_COMMAND=once).endswith("80\n")
+    cluster.output("user_modify", username="ci", trusts=[])
+    ci(start, status=3)
+    assert not cache.exists()

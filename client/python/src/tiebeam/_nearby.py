@@ -20,6 +20,8 @@ def find_cluster(environ: Mapping[str, str]) -> tuple[dict[str, Any], str | None
     Raises:
         ValueError: Nothing names a cluster, or a login is given without a URL.
     """
+    if environ.get("TIEBEAM_TOKEN_COMMAND") and not environ.get("TIEBEAM_TOKEN_FILE"):
+        raise ValueError("only the command line runs TIEBEAM_TOKEN_COMMAND: set TIEBEAM_TOKEN_FILE")
     if environ.get("TIEBEAM_URL") or environ.get("TIEBEAM_DEV"):
         return _from_variables(environ), None
     cluster, named = environ.get("TIEBEAM_CLUSTER"), environ.get("TIEBEAM_SOCKET")
