@@ -3,6 +3,8 @@
 use crate::{FailureCause, ResultObject};
 use serde::{Deserialize, Serialize};
 
+/// Marks an answer with lock keys, which no cache may keep.
+pub const LOCK_KEY_HEADER: &str = "tiebeam-lock-key";
 /// In a job's output: the key's present index, which the caller did not expect.
 pub const INDEX_OUTPUT: &str = "index";
 /// In a job's output: the value exceeds a size limit.

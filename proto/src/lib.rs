@@ -12,6 +12,7 @@ pub mod chain;
 pub mod checkpoint;
 pub mod error;
 mod failure_cause;
+pub mod go_duration;
 pub mod jobfile;
 pub mod json;
 pub mod jwt;

@@ -10,7 +10,7 @@ use http::{HeaderValue, StatusCode};
 use serde::{Deserialize, Serialize};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tiebeam_proto::keys::{KeyMatch, rule_of_prefix};
+use tiebeam_proto::keys::{KeyMatch, LOCK_KEY_HEADER, rule_of_prefix};
 
 /// A century. Go's durations overflow at 292 years.
 const AGE_MAX: Duration = Duration::from_hours(100 * 365 * 24);
@@ -138,6 +138,9 @@ impl Call<'_> {
             _ if has_names => json(encode(&names(&read.keys.sorted, &key.0, separator))),
             _ => json(read.keys.entries_json()),
         };
+        if is_lock_key {
+            answer.headers_mut().insert(LOCK_KEY_HEADER, HeaderValue::from_static("true"));
+        }
         context.charge_response_memory(answer.body_mut());
         Ok(with_index(answer, read.index, read.age))
     }

@@ -1,7 +1,6 @@
 //! `/v1/session/`.
 
 use super::backend::{LeaseCall, SessionInfo};
-use super::request::go_duration;
 use super::{Call, Refusal, Result, invalid, json_with_index};
 use crate::http_response::{self, HttpResponse};
 use http::StatusCode;
@@ -9,6 +8,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::ops::RangeInclusive;
 use std::time::Duration;
+use tiebeam_proto::go_duration::go_duration;
 use tiebeam_proto::locks::{Cause, Terms};
 
 pub(super) const TTL: RangeInclusive<Duration> = Duration::from_secs(10)..=Duration::from_hours(24);
