@@ -163,10 +163,34 @@ impl ClientHttpTransport {
     pub(crate) async fn transfer(
         &self,
         address: &NodeAddress,
+        call: http::Request<RequestBody>,
+    ) -> Result<http::Response<Incoming>, HttpSendFailure> {
+        self.transfer_as(address, call, Traffic::Bulk).await
+    }
+
+    /// Sends somebody else's request. Pings notice a silent node, unless the body is large.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn forward(
+        &self,
+        address: &NodeAddress,
+        call: http::Request<Bytes>,
+    ) -> Result<http::Response<Bytes>, HttpSendFailure> {
+        let traffic =
+            if call.body().len() <= SMALL_BYTES_MAX { Traffic::Repeatable } else { Traffic::Bulk };
+        let call = call.map(|body| Full::new(body).map_err(|never| match never {}).boxed());
+        let (head, body) = self.transfer_as(address, call, traffic).await?.into_parts();
+        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
+        Ok(http::Response::from_parts(head, body.map_err(HttpSendFailure::Unanswered)?.to_bytes()))
+    }
+
+    async fn transfer_as(
+        &self,
+        address: &NodeAddress,
         mut call: http::Request<RequestBody>,
+        traffic: Traffic,
     ) -> Result<http::Response<Incoming>, HttpSendFailure> {
         let connection = capture_connection(&mut call);
-        let answer = self.open(address, call, Traffic::Bulk, &connection).await;
+        let answer = self.open(address, call, traffic, &connection).await;
         if !answer.as_ref().is_ok_and(|answer| answer.status() != 503) {
             self.leave_address(&connection);
         }

@@ -1,7 +1,8 @@
-//! Writes files that contain secrets.
+//! Writes and reads files that contain secrets.
 
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
+use rustix::fs::{Mode, OFlags};
+use std::io::{Error, ErrorKind, Read, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 /// Atomically replaces a file with one that only its owner can read.
@@ -15,6 +16,27 @@ pub(crate) fn write(path: &Path, text: &str) -> std::io::Result<()> {
         .and_then(|()| file.sync_all())
         .and_then(|()| std::fs::rename(&staged, path))
         .inspect_err(|_| drop(std::fs::remove_file(&staged)))
+}
+
+/// Whether no other user can have written this file or folder.
+pub(crate) fn is_private(facts: &std::fs::Metadata) -> bool {
+    facts.uid() == rustix::process::geteuid().as_raw() && facts.mode() & 0o022 == 0
+}
+
+/// The text after the header, and whether no other user can have written it.
+pub(crate) fn read(file: &Path, header: &str) -> std::io::Result<(String, bool)> {
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let mut opened = std::fs::File::from(rustix::fs::open(file, flags, Mode::empty())?);
+    let facts = opened.metadata()?;
+    let foreign = || Error::other("it is not a cache of values, so delete it or name another file");
+    if !facts.is_file() {
+        return Err(foreign());
+    }
+    let mut text = String::new();
+    if opened.read_to_string(&mut text)? == 0 {
+        return Err(Error::new(ErrorKind::NotFound, "it is empty"));
+    }
+    Ok((text.strip_prefix(header).ok_or_else(foreign)?.to_owned(), is_private(&facts)))
 }
 
 /// Deletes what a process that was killed in [`write()`] has left beside `path`.

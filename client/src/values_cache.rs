@@ -2,12 +2,10 @@
 
 use crate::values::{ByPath, Reading};
 use crate::{Client, ErrorCode, private_file};
-use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use std::io::{Error, ErrorKind, Read};
-use std::os::unix::fs::MetadataExt;
+use std::io::{Error, ErrorKind};
 use std::path::Path;
 use std::time::Duration;
 use tiebeam_proto::record::has_hidden_secret;
@@ -28,22 +26,8 @@ struct Stored {
     paths: BTreeMap<String, Option<[Value; 2]>>,
 }
 
-/// The text after the header, and whether no other user can have written it.
 fn open(file: &Path) -> std::io::Result<(String, bool)> {
-    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let mut opened = std::fs::File::from(rustix::fs::open(file, flags, Mode::empty())?);
-    let facts = opened.metadata()?;
-    let foreign = || Error::other("it is not a cache of values, so delete it or name another file");
-    if !facts.is_file() {
-        return Err(foreign());
-    }
-    let mut text = String::new();
-    if opened.read_to_string(&mut text)? == 0 {
-        return Err(Error::new(ErrorKind::NotFound, "it is empty"));
-    }
-    let is_private =
-        facts.uid() == rustix::process::geteuid().as_raw() && facts.mode() & 0o022 == 0;
-    Ok((text.strip_prefix(HEADER).ok_or_else(foreign)?.to_owned(), is_private))
+    private_file::read(file, HEADER)
 }
 
 /// Also describes how old the values are.

@@ -69,7 +69,8 @@ def test_a_package_has_completions_for_three_shells(built, unpacked, name):
 def test_only_the_client_has_the_unit_that_renders_and_its_page(built, name):
     (package,) = built.glob(f"{name}_*.deb")
     listed = printed_by("dpkg-deb", "--contents", package)
-    for path in ("lib/systemd/system/tiebeam-render@.service", "man1/tiebeam-render.1.gz"):
+    units = [f"lib/systemd/system/tiebeam-{it}.service" for it in ("render@", "agent")]
+    for path in (*units, "man1/tiebeam-render.1.gz", "man1/tiebeam-agent.1.gz"):
         assert (path in listed) == (name == "tiebeam")
 
 

@@ -1,5 +1,6 @@
 //! The table of subcommands, and the dispatch to them. Each subcommand has a file in this folder.
 
+pub mod agent;
 mod ansible_variables;
 pub mod approve;
 pub mod bucket;
@@ -71,7 +72,7 @@ fn parse_and_run<C: RunnableSubcommand>(
 }
 
 /// Every command, in the order of the help text.
-pub static COMMANDS: [SubcommandEntry; 35] = [
+pub static COMMANDS: [SubcommandEntry; 36] = [
     subcommand_entry::<exec::ExecJobCommand>(),
     subcommand_entry::<start::StartJobCommand>(),
     subcommand_entry::<wait::WaitForJobCommand>(),
@@ -97,6 +98,7 @@ pub static COMMANDS: [SubcommandEntry; 35] = [
     subcommand_entry::<plugin::PluginCommand>(),
     subcommand_entry::<template::ConfigFileTemplateCommand>(),
     subcommand_entry::<render::RenderCommand>(),
+    subcommand_entry::<agent::AgentCommand>(),
     subcommand_entry::<lock::LockCommand>(),
     subcommand_entry::<devices::DevicesCommand>(),
     subcommand_entry::<web_console::OpenWebConsoleCommand>(),

@@ -22,7 +22,7 @@ const GROUPS: [(&str, Purposes, &str); 5] = [
             ("config undo", "Undo a change"),
             ("config import", "Merge a YAML, JSON or .env file"),
         ],
-        "config, template, render, bucket, lock",
+        "config, template, render, agent, bucket, lock",
     ),
     (
         "What is going on",

@@ -3,8 +3,8 @@
 pub(super) mod cache;
 mod report;
 mod signals;
-mod step;
-mod systemd;
+pub(super) mod step;
+pub(super) mod systemd;
 mod template;
 pub(super) mod values;
 mod watch;

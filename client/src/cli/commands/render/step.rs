@@ -47,7 +47,7 @@ pub(super) async fn run(request: RenderInput) -> Result<Report, CliError> {
     })
 }
 
-pub(super) fn warn(warnings: &[String]) {
+pub(crate) fn warn(warnings: &[String]) {
     let screen = OutputSettings::for_stderr(false);
     warnings
         .iter()

@@ -10,7 +10,7 @@ pub(super) enum Priority {
     Warning = 4,
 }
 
-pub(super) fn notify_ready() {
+pub(crate) fn notify_ready() {
     let _ = sd_notify::notify(&[NotifyState::Ready]);
 }
 
