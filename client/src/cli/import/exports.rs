@@ -1,6 +1,6 @@
 //! Reads the JSON exports of Consul and etcd, and splits their keys at `/` into maps.
 
-use super::Settings;
+use super::{Part, Settings};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
@@ -78,23 +78,29 @@ fn collect(all: &[Entry], skipped: &[String], dropped: &str) -> Settings {
     settings.refused.sort_unstable();
     settings.refused.dedup();
     let marked = entries.filter(|entry| entry.flags != 0 || entry.lease.is_some());
-    let mut keys = Vec::from_iter(marked.map(|entry| entry.key.clone()));
+    settings.warnings.extend(warning(dropped, marked));
+    settings
+}
+
+fn warning<'a>(what: &str, entries: impl Iterator<Item = &'a Entry>) -> Option<String> {
+    let mut keys = Vec::from_iter(entries.map(|entry| entry.key.clone()));
     if keys.len() > WARNED_KEYS_MAX {
         let more = keys.split_off(WARNED_KEYS_MAX).len();
         keys.push(format!("and {more} more"));
     }
-    if !keys.is_empty() {
-        settings.warnings.push(format!("{dropped}: {}", keys.join(", ")));
-    }
-    settings
+    (!keys.is_empty()).then(|| format!("{what}: {}", keys.join(", ")))
 }
 
-pub(super) fn consul(text: &str, skipped: &[String]) -> Result<Settings, String> {
-    Ok(collect(
-        &parse::<Vec<Entry>>(text, "consul kv export")?,
-        skipped,
-        "these keys lose their flags",
-    ))
+pub(super) fn consul(text: &str, part: &Part) -> Result<Settings, String> {
+    let is_lock_key = |entry: &Entry| {
+        part.lock_prefixes.iter().any(|it| entry.key.trim_start_matches('/').starts_with(it))
+    };
+    let all = parse::<Vec<Entry>>(text, "consul kv export")?;
+    let (locks, values): (Vec<_>, Vec<_>) = all.into_iter().partition(is_lock_key);
+    let mut settings = collect(&values, &part.skip, "these keys lose their flags");
+    let why = "these keys are left out, because they lie below locks.prefixes";
+    settings.warnings.extend(warning(why, locks.iter()));
+    Ok(settings)
 }
 
 pub(super) fn etcd(text: &str, skipped: &[String]) -> Result<Settings, String> {

@@ -184,6 +184,9 @@ pub struct Part {
     /// Leave out this key of an export of Consul or etcd; the keys below it stay
     #[arg(long, value_name = "KEY")]
     pub skip: Vec<String>,
+    /// The keys below these prefixes of a Consul export are left out, because they are no values.
+    #[arg(skip)]
+    pub lock_prefixes: Vec<String>,
 }
 
 /// Reads a part of a file.
@@ -196,7 +199,7 @@ pub fn read_part(format: Format, bytes: &[u8], part: &Part) -> Result<Settings, 
         _ if part.document.is_some() && !matches!(format, Format::Yaml | Format::Json) => {
             return Err("--document is only for YAML".to_owned());
         }
-        Format::Consul => exports::consul(&text, &part.skip)?,
+        Format::Consul => exports::consul(&text, part)?,
         Format::Etcd => exports::etcd(&text, &part.skip)?,
         _ if !part.skip.is_empty() => return Err("--skip is only for Consul and etcd".to_owned()),
         Format::Yaml => return yaml_file::read(&text, part.document),

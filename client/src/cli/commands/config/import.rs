@@ -43,9 +43,10 @@ pub struct ConfigImportCommand {
 }
 
 impl ConfigImportCommand {
-    pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
+    pub(super) fn run(mut self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let name = self.source.file.to_string_lossy();
         let bytes = read_file_limited(&name, FILE_BYTES_MAX, "an import")?;
+        self.source.read_lock_prefixes(session, &bytes)?;
         let Content { path, value, notes, mut warnings, takes_in } = self.source.parse(&bytes)?;
         drop(bytes);
         find_expressions(&path, &value, &mut warnings);

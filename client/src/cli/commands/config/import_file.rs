@@ -1,8 +1,10 @@
 //! Chooses the format of a file to import, and the part of it to merge.
 
+use crate::StartOptions;
 use crate::cli::import::{self, Format, Part, Settings};
 use crate::cli::output::cli_error::CliError;
-use serde_json::Value;
+use crate::cli::session::CliSession;
+use serde_json::{Value, json};
 use std::path::PathBuf;
 use tiebeam_proto::text::decode;
 
@@ -49,6 +51,28 @@ impl Source {
         let extension = self.file.extension().unwrap_or_default();
         ["ini", "cfg", "conf", "cnf"].iter().any(|it| extension == *it)
             && decode(bytes).unwrap_or_default().lines().any(is_heading)
+    }
+
+    /// Learns which keys of an export of Consul would be lock keys.
+    pub fn read_lock_prefixes(
+        &mut self,
+        session: &mut CliSession,
+        bytes: &[u8],
+    ) -> Result<(), CliError> {
+        if self.format.or_else(|| Format::of_export(bytes)) != Some(Format::Consul) {
+            return Ok(());
+        }
+        // A caller who may not read the settings gets the job's refusal for such a key.
+        let listed = session.client()?.run("settings_list", json!({}), &StartOptions::volatile());
+        let settings = listed.ok().and_then(|it| it.result_output).unwrap_or_default();
+        let above =
+            self.path.as_ref().map_or(String::new(), |it| format!("{}/", it.trim_matches('/')));
+        let prefixes = settings["locks"]["prefixes"]["value"].as_array().into_iter().flatten();
+        let below = prefixes.filter_map(|it| {
+            Some(format!("app/{}", it.as_str()?).strip_prefix(&above)?.to_owned())
+        });
+        self.part.lock_prefixes = below.collect();
+        Ok(())
     }
 
     pub fn parse(&self, bytes: &[u8]) -> Result<Content, CliError> {
