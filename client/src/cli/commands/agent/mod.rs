@@ -37,7 +37,8 @@ pub struct AgentCommand {
     #[arg(long, value_name = "USERS", value_delimiter = ',', required = true)]
     users: Vec<String>,
     /// A loopback address; repeat it for a second one
-    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:8500", value_parser = parse_loopback)]
+    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:8500")]
+    #[arg(value_parser = parse_loopback)]
     listen: Vec<SocketAddr>,
     /// Keep the last answers in this directory, with secrets in clear (default: only in memory)
     #[arg(long, value_name = "DIR")]

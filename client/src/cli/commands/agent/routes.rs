@@ -167,7 +167,8 @@ impl Call {
             };
             let mut products = steps.iter().map(|step| key(step).map_or(Product::Consul, of_key));
             let first = products.next().unwrap_or(Product::Consul);
-            let mixed = "this transaction needs both Consul and Tiebeam: split it, or add its keys to --keep of tiebeam agent";
+            let mixed = "this transaction needs both Consul and Tiebeam: split it, or add its \
+                         keys to --keep of tiebeam agent";
             return products.all(|it| it == first).then_some(first).ok_or(mixed);
         }
         match self.key().map_or(Product::Consul, |key| of_key(&key)) {

@@ -125,7 +125,7 @@ impl Server {
     ) -> Result<Response<Body>, Answer> {
         let (parts, body) = request.into_parts();
         if callers::may_be_web_page(&parts.headers) {
-            let text = "tiebeam agent serves no web page, and only the host localhost or a loopback address";
+            let text = "tiebeam agent serves no web page, and only localhost or a loopback address";
             return Err(refusal(StatusCode::FORBIDDEN, text));
         }
         let call = Call::new(parts);

@@ -67,8 +67,8 @@ enum PluginSubcommand {
         #[arg(long)]
         dry_run: bool,
         /// Ask for an approval, and wait for it; the exit status is 1 after a no, and 5 after TIME
-        #[arg(long, value_name = "TIME", value_parser = crate::cli::args::time_parsing::parse_seconds)]
-        #[arg(conflicts_with = "dry_run")]
+        #[arg(long, value_name = "TIME", conflicts_with = "dry_run")]
+        #[arg(value_parser = crate::cli::args::time_parsing::parse_seconds)]
         wait_for_approval: Option<std::time::Duration>,
     },
 }
