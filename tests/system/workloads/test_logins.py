@@ -11,7 +11,7 @@ import tiebeam
 from consul.agents import Agent
 from lab.answers import wait_for_answer
 from lab.approvals import Rule, ask, grant, plan, shell_of
-from lab.cluster import PATIENCE, wait_for
+from lab.cluster import PATIENCE, PORT, wait_for
 from lab.folders import files_with
 from lab.records import wait_for_access_records
 from lab.restore import back_up
@@ -81,7 +81,7 @@ def test_a_token_works_wherever_an_api_token_does_and_has_its_limits(make_cluste
     cluster.output("user_modify", username="ci", add_groups=["exaadm"])
     token = gitlab.token(cluster)
     follower = next(node for node in cluster.nodes if node is not cluster.master())
-    agent = Agent(follower.host, follower.port, cluster.ca_file, token)
+    agent = Agent(follower.host, PORT, cluster.ca_file, token)
     agent.put("shop/port", "81")
     assert agent.pairs("shop/") == {"shop/port": "81"} and status(cluster, "ci", token) == 200
     with with_token(cluster, token) as ci:
@@ -194,7 +194,7 @@ def test_no_way_back_brings_back_a_trust_or_an_issuer(cluster, gitlab, shop):
 @pytest.mark.parametrize("what", ["trust", "issuer"])
 def test_only_a_removal_ends_an_open_call(cluster, gitlab, shop, what):
     node, token = cluster.master(), gitlab.token(cluster)
-    agent = Agent(node.host, node.port, cluster.ca_file, token)
+    agent = Agent(node.host, PORT, cluster.ca_file, token)
 
     def watch():
         waiting = agent.send(
@@ -207,7 +207,7 @@ def test_only_a_removal_ends_an_open_call(cluster, gitlab, shop, what):
     cluster.output("user_modify", username="ci", trusts=[TRUST, TRUST | {"project_id": 21}])
     cluster.output("user_issuer_set", name="gitlab", teams=None)
     cluster.client.config_set("app/shop/port", 81)
-    assert waiting.answer().pairs() == {"shop/port": "81"}
+    assert waiting.answer().pairs() == [("shop/port", "81")]
     waiting = watch()
     if what == "trust":
         cluster.output("user_modify", username="ci", trusts=[TRUST | {"project_id": 21}])
@@ -275,7 +275,7 @@ def test_500_pods_restart_together(cluster, gitlab, shop):
     node, tokens = cluster.master(), [gitlab.token(cluster) for _ in range(500)]
 
     def start(token):
-        return Agent(node.host, node.port, cluster.ca_file, token).get("shop/port").status
+        return Agent(node.host, PORT, cluster.ca_file, token).get("shop/port").status
 
     with ThreadPoolExecutor(50) as pool:
         assert set(pool.map(start, tokens)) == {200}

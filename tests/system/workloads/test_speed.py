@@ -6,6 +6,7 @@ import statistics
 import pytest
 
 from consul.agents import Agent
+from lab.cluster import PORT
 from limits.load import cpu_s
 from sign_on.test_id_tokens import RSA, jwk, signed
 from workloads.issuers import claims_for
@@ -27,7 +28,7 @@ def test_a_read_beside_one_with_an_api_token(make_cluster, gitlab):
     node, costs = cluster.master(), {name: [] for name in tokens}
     for _ in range(ROUNDS):
         for name, token in tokens.items():
-            with Agent(node.host, node.port, cluster.ca_file, token).on_one_connection() as agent:
+            with Agent(node.host, PORT, cluster.ca_file, token).on_one_connection() as agent:
                 before = sum(map(cpu_s, cluster.nodes))
                 assert {agent.get("shop/port").status for _ in range(READS)} == {200}
                 costs[name].append((sum(map(cpu_s, cluster.nodes)) - before) / READS)
