@@ -21,7 +21,7 @@ USERS = {"shop": "daemon", "eve": "nobody"}
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("cluster", [3], indirect=True)
-def test_the_transcript_of_the_manual_and_consul_template(cluster, tools, tmp_path_factory):  # noqa: F811
+def test_the_transcript_and_consul_template(cluster, tools, tmp_path_factory):  # noqa: F811
     """One test has both, because there is only one 127.0.0.1:8500."""
     if os.geteuid():
         lacking("root, to call as another user")
