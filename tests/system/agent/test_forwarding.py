@@ -28,6 +28,7 @@ def test_keys_go_to_tiebeam_and_all_else_to_consul(cluster, agent, old):
     assert old.pairs("") == {"service/leader": "web1"}
     assert cluster.client.config_get("app") == {"shop": {"host": "db1", "port": 8443}}
     assert list(agent.pairs("")) == ["shop/host", "shop/port"]
+    assert agent.pairs("service") == {"service/leader": "web1"}
     assert agent.get("service%2Fleader?raw").text == "web1"
 
     assert agent.txn(step("set", "shop/a", "1"), step("set", "shop/b", "2")).status == 200
@@ -138,12 +139,14 @@ def test_a_wrong_start_names_its_cause(agent, tmp_path):
         ("--users all --listen 0.0.0.0:8500", 2, "loopback"),
         ("--users nobody-at-all", 2, "nobody-at-all"),
         ("--users all --keep service/", 2, "--consul"),
+        ("--users all --consul http://127.0.0.1:8510 --keep service/,", 2, "is empty"),
         ("--users all --consul https://consul:8501", 2, "http://HOST:PORT"),
         (f"--users all --listen {agent.address} --consul http://{agent.address}", 2, "own address"),
         (f"--users all --cache {shared}", 2, "another user can write it"),
         (f"--users all --cache {agent.token_file}", 2, str(agent.token_file)),
     ]:
         assert cause in shell(f"agent {flags}", status), flags
+    assert "TIEBEAM_TOKEN_FILE" in shell("agent --users all", 2, TIEBEAM_TOKEN_COMMAND="true")
     agent.start()
     assert "another agent uses it" in shell(f"agent {agent.flags()}", 2)
     assert "in use" in shell(f"agent --users all --listen {agent.address}", 1)

@@ -48,12 +48,19 @@ pub struct AgentCommand {
     consul: Option<Authority>,
     /// The prefixes of the keys that stay in Consul, e.g. service/
     #[arg(long, value_name = "PREFIXES", value_delimiter = ',', requires = "consul")]
+    #[arg(value_parser = parse_prefix)]
     keep: Vec<String>,
 }
 
 fn parse_loopback(text: &str) -> Result<SocketAddr, &'static str> {
     let address = text.parse::<SocketAddr>().ok().filter(|it| it.ip().is_loopback());
     address.ok_or("give a loopback address with its port, such as 127.0.0.1:8500")
+}
+
+/// An empty prefix would send each write to the old store.
+fn parse_prefix(text: &str) -> Result<String, &'static str> {
+    let prefix = Some(text.trim_start_matches('/')).filter(|it| !it.is_empty());
+    prefix.map(str::to_owned).ok_or("a prefix is empty, and would keep all keys")
 }
 
 fn parse_consul(text: &str) -> Result<Authority, &'static str> {
@@ -106,6 +113,12 @@ impl AgentCommand {
 impl RunnableSubcommand for AgentCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         self.check_consul()?;
+        // A command that hangs would hold up all callers, and one that fails would stop the start.
+        if std::env::var_os("TIEBEAM_TOKEN_COMMAND").is_some_and(|it| !it.is_empty()) {
+            return Err(CliError::usage(
+                "the agent runs no TIEBEAM_TOKEN_COMMAND: set TIEBEAM_TOKEN_FILE",
+            ));
+        }
         let users = callers::Users::parse(&self.users)?;
         let client = session.long_lived_client()?;
         // The socket would give each caller the rights of the agent's system user.
@@ -117,7 +130,6 @@ impl RunnableSubcommand for AgentCommand {
             path: self.cache.clone().unwrap_or_default(),
             source,
         })?;
-        let keep = self.keep.iter().map(|it| it.trim_start_matches('/').to_owned()).collect();
         let nodes = nodes::Nodes::new(client.clone(), cache);
         block_on(async {
             let mut listeners = Vec::new();
@@ -126,7 +138,7 @@ impl RunnableSubcommand for AgentCommand {
             }
             tokio::spawn(keep_discovering(client));
             systemd::notify_ready();
-            server::Server::new(nodes, users, self.consul, keep).serve(listeners).await
+            server::Server::new(nodes, users, self.consul, self.keep).serve(listeners).await
         })
     }
 }

@@ -171,7 +171,9 @@ impl Call {
                          keys to --keep of tiebeam agent";
             return products.all(|it| it == first).then_some(first).ok_or(mixed);
         }
-        match self.key().map_or(Product::Consul, |key| of_key(&key)) {
+        // People leave out the final slash of a folder.
+        let end = if self.has("recurse") || self.has("keys") { "/" } else { "" };
+        match self.key().map_or(Product::Consul, |key| of_key(&(key + end))) {
             Product::Tiebeam if self.has("acquire") || self.has("release") => {
                 Err("sessions are in Consul: add this key's prefix to --keep of tiebeam agent")
             }
