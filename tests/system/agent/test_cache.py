@@ -94,3 +94,10 @@ def test_a_watch_of_five_minutes_ends_with_an_ordinary_answer(agent):
     answer = watch.answer()
     assert (answer.index, answer.headers["X-Consul-KnownLeader"]) == (index, "true")
     assert "warning" not in agent.log.read_text()
+
+
+def test_a_revoked_login_empties_the_cache(cluster, agent):
+    assert agent.start().get("shop/port").status == 200
+    cluster.output("token_revoke", username=agent.service.name, name="web")
+    agent.start()
+    wait_for("an empty cache", lambda: not list(agent.cache.iterdir()))

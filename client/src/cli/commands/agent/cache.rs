@@ -176,6 +176,8 @@ impl Folder {
         if !matches!(written, Some(Ok(()))) {
             let _ = fs::remove_file(file);
         }
+        // Otherwise a power cut could bring the old file back.
+        let _ = File::open(&self.path).and_then(|folder| folder.sync_all());
     }
 
     /// Brings a file up to date with its entry.
@@ -204,6 +206,12 @@ impl Cache {
         let mut entries = Entries::default();
         let folder = path.map(|path| Folder::open(path, &mut entries)).transpose()?;
         Ok(Cache { entries: Arc::new(entries.into()), folder: folder.map(Arc::new) })
+    }
+
+    pub fn clear(&self) {
+        for name in std::mem::take(&mut *self.entries.lock()).all.into_keys() {
+            self.folder.clone().map(|folder| tokio::spawn(folder.save(self.entries.clone(), name)));
+        }
     }
 
     /// The entry as a stale answer.

@@ -10,7 +10,6 @@ mod server;
 
 use super::render::{block_on, step, systemd};
 use super::subcommand_trait::RunnableSubcommand;
-use crate::StartOptions;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::session::CliSession;
@@ -19,10 +18,6 @@ use http::uri::Authority;
 use hyper::body::Bytes;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::time::Duration;
-use tiebeam_proto::report::chain;
-
-const DISCOVERY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Serve Consul's clients on this machine, without TLS or a token
 ///
@@ -81,18 +76,6 @@ fn warn(text: String) {
     step::warn(&[text]);
 }
 
-/// Any call teaches the client the other nodes' addresses.
-async fn keep_discovering(client: crate::Client) {
-    loop {
-        if let Err(error) =
-            client.exec("node_list", serde_json::json!({}), &StartOptions::volatile()).await
-        {
-            warn(chain(&error));
-        }
-        tokio::time::sleep(DISCOVERY_INTERVAL).await;
-    }
-}
-
 impl AgentCommand {
     fn check_consul(&self) -> Result<(), CliError> {
         let consul = self.consul.as_ref().map(Authority::as_str);
@@ -130,13 +113,12 @@ impl RunnableSubcommand for AgentCommand {
             path: self.cache.clone().unwrap_or_default(),
             source,
         })?;
-        let nodes = nodes::Nodes::new(client.clone(), cache);
+        let nodes = nodes::Nodes::new(client, cache);
         block_on(async {
             let mut listeners = Vec::new();
             for address in &self.listen {
                 listeners.push(server::listen(*address, &users)?);
             }
-            tokio::spawn(keep_discovering(client));
             systemd::notify_ready();
             server::Server::new(nodes, users, self.consul, self.keep).serve(listeners).await
         })

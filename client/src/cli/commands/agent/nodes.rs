@@ -3,13 +3,14 @@
 use super::cache::{Cache, index_of};
 use super::routes::Call;
 use super::{Answer, refusal, warn};
-use crate::Client;
 use crate::http_transport::HttpSendFailure::{self, NotSent, Unanswered};
 use crate::node_address::NodeAddress;
+use crate::{Client, StartOptions};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use http::StatusCode;
 use hyper::body::Bytes;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use parking_lot::Mutex;
+use serde_json::json;
 use std::time::Duration;
 use tiebeam_proto::go_duration::blocking_time;
 use tiebeam_proto::report::chain;
@@ -19,6 +20,9 @@ use tokio::time::{Instant, sleep, timeout};
 const PATIENCE: Duration = Duration::from_secs(3);
 /// The same, while they have failed since.
 const OUTAGE_PATIENCE: Duration = Duration::from_millis(500);
+/// Then the nodes get their whole time again, because they may only be slow.
+const OUTAGE_MEMORY: Duration = Duration::from_secs(30);
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(60);
 /// A silent node keeps a read from the next one for this long.
 const HEAD_START: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -29,7 +33,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) struct Nodes {
     client: Client,
     cache: Cache,
-    is_down: AtomicBool,
+    /// When all nodes have last failed, unless one has answered since.
+    failed: Mutex<Option<Instant>>,
 }
 
 fn has_failed(answer: &Answer) -> bool {
@@ -46,7 +51,26 @@ fn outage(cause: &str) -> Answer {
 
 impl Nodes {
     pub fn new(client: Client, cache: Cache) -> Nodes {
-        Nodes { client, cache, is_down: AtomicBool::new(false) }
+        Nodes { client, cache, failed: Mutex::default() }
+    }
+
+    fn is_down(&self) -> bool {
+        self.failed.lock().is_some_and(|at| at.elapsed() < OUTAGE_MEMORY)
+    }
+
+    /// Any call teaches the client the other nodes' addresses, and shows a revoked login.
+    pub async fn keep_in_touch(&self) -> ! {
+        loop {
+            if let Err(error) =
+                self.client.exec("node_list", json!({}), &StartOptions::volatile()).await
+            {
+                warn(chain(&error));
+                if let crate::Error::Login { .. } = error {
+                    self.cache.clear();
+                }
+            }
+            sleep(DISCOVERY_INTERVAL).await;
+        }
     }
 
     async fn send(
@@ -151,7 +175,7 @@ impl Nodes {
 
     /// What a majority confirms now. With `is_hurried`, a slow node counts as failed.
     async fn present(&self, call: &Call, is_hurried: bool) -> Result<Answer, String> {
-        let was_down = self.is_down.load(Relaxed);
+        let was_down = self.is_down();
         let (patience, head_start) =
             if was_down { (OUTAGE_PATIENCE, RETRY_DELAY) } else { (PATIENCE, HEAD_START) };
         let (until, mut cause) = (Instant::now() + patience, "they are silent".to_owned());
@@ -167,18 +191,24 @@ impl Nodes {
                 sleep(RETRY_DELAY).await;
             }
         };
-        let answer = timeout(if is_hurried { patience } else { ANSWER_TIMEOUT }, asking)
-            .await
-            .ok()
-            .flatten();
-        // A node refuses a wrong call without asking a majority.
-        let tells = answer.as_ref().is_none_or(|it| index_of(it.headers()).is_some());
-        if tells && self.is_down.swap(answer.is_none(), Relaxed) != answer.is_none() {
-            warn(match answer {
-                Some(_) => "a node answers again".to_owned(),
-                None => format!("no node answers, so the cache is used ({cause})"),
-            });
+        let ended = timeout(if is_hurried { patience } else { ANSWER_TIMEOUT }, asking).await;
+        match &ended {
+            // A node refuses a wrong call without asking a majority.
+            Ok(Some(answer)) => {
+                if index_of(answer.headers()).is_some() && self.failed.lock().take().is_some() {
+                    warn("a node answers again".to_owned());
+                }
+            }
+            Err(_) if was_down => {}
+            // The caller's own token may be the cause.
+            _ if call.own_login.is_some() => {}
+            _ => {
+                if self.failed.lock().replace(Instant::now()).is_none() {
+                    warn(format!("no node answers, so the cache is used ({cause})"));
+                }
+            }
         }
+        let answer = ended.ok().flatten();
         answer.ok_or(cause)
     }
 
@@ -194,9 +224,10 @@ impl Nodes {
         let until = Instant::now() + index.map_or(Duration::ZERO, |_| wait);
         let left = || until.saturating_duration_since(Instant::now());
         let key = call.cache_key().filter(|_| !call.has("consistent"));
+        let mut delay = RETRY_DELAY;
         let cached = || key.as_ref().and_then(|key| self.cache.answer(key));
         loop {
-            if let Some(index) = index.filter(|_| !self.is_down.load(Relaxed))
+            if let Some(index) = index.filter(|_| !self.is_down())
                 && let Some(node) = self.client.caller.roster.reader_order().into_iter().next()
             {
                 let (index, wait) = (index.to_string(), format!("{}ms", left().as_millis().max(1)));
@@ -209,8 +240,10 @@ impl Nodes {
             let is_news = |answer: &Answer| left().is_zero() || index_of(answer.headers()) != index;
             let cause = match self.present(call, cached().is_some()).await {
                 Ok(answer) if is_news(&answer) => return answer,
+                // A node that refuses a wait may have too many.
                 Ok(_) => {
-                    sleep(RETRY_DELAY).await;
+                    sleep(delay.min(left())).await;
+                    delay = PATIENCE.min(2 * delay);
                     continue;
                 }
                 Err(cause) => cause,

@@ -81,9 +81,10 @@ impl Server {
         let _ =
             rustix::process::setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most });
         let server = Arc::new(self);
-        futures_util::future::join_all(listeners.into_iter().map(|it| server.clone().accept(it)))
-            .await;
-        Ok(CliExitStatus::Ok)
+        for listener in listeners {
+            tokio::spawn(server.clone().accept(listener));
+        }
+        server.nodes.keep_in_touch().await
     }
 
     async fn accept(self: Arc<Self>, listener: TcpListener) {
