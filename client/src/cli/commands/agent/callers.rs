@@ -8,6 +8,7 @@ use nix::unistd::{Uid, User};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
+use tokio::net::TcpStream;
 
 /// The numbers and offsets of sock_diag(7).
 const REQUEST_BYTES: u32 = 72;
@@ -39,12 +40,15 @@ impl Users {
     }
 
     /// Why the process at the other end of a connection may not use the agent's login.
-    pub fn objection(&self, peer: SocketAddr, local: SocketAddr) -> Option<String> {
+    pub async fn objection(&self, stream: &TcpStream) -> Option<String> {
         let Users::Only(uids) = self else { return None };
-        match owner(peer, local) {
+        // Once this connection is reset, another user's may get its port.
+        let look_up = || owner(stream.peer_addr()?, stream.local_addr()?);
+        match look_up().and_then(|uid| stream.peer_addr().and(Ok(uid))) {
             Ok(Some(uid)) if uids.contains(&uid) => None,
             Ok(Some(uid)) => {
-                let user = User::from_uid(Uid::from_raw(uid)).ok().flatten();
+                let user = tokio::task::spawn_blocking(move || User::from_uid(Uid::from_raw(uid)));
+                let user = user.await.ok().and_then(Result::ok).flatten();
                 let name = user.map_or(uid.to_string(), |it| it.name);
                 Some(format!("the user {name} is not in --users of tiebeam agent"))
             }

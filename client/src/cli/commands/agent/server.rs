@@ -89,14 +89,8 @@ impl Server {
 
     async fn accept(self: Arc<Self>, listener: TcpListener) {
         loop {
-            let accepted = listener.accept().await.and_then(|(stream, peer)| {
-                stream.set_nodelay(true)?;
-                Ok((self.users.objection(peer, stream.local_addr()?), stream))
-            });
-            match accepted {
-                Ok((objection, stream)) => {
-                    drop(tokio::spawn(self.clone().converse(stream, objection)))
-                }
+            match listener.accept().await {
+                Ok((stream, _)) => drop(tokio::spawn(self.clone().converse(stream))),
                 Err(error) => {
                     warn(format!("cannot accept a connection: {error}"));
                     tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -105,7 +99,9 @@ impl Server {
         }
     }
 
-    async fn converse(self: Arc<Self>, stream: tokio::net::TcpStream, objection: Option<String>) {
+    async fn converse(self: Arc<Self>, stream: tokio::net::TcpStream) {
+        let _ = stream.set_nodelay(true);
+        let objection = self.users.objection(&stream).await;
         let (server, objection) = (&*self, objection.as_deref());
         let service = hyper::service::service_fn(move |request| async move {
             let answer = server.answer(request, objection).await;
