@@ -94,6 +94,10 @@ impl WorkloadIssuer {
             .filter(|it| self.documents.is_none() || it.read.elapsed() < KEPT_FOR)
     }
 
+    pub fn has_key_for(&self, token: &str) -> bool {
+        self.known_keys().is_some_and(|keys| keys.has_key_for(token))
+    }
+
     /// Makes sure of an attempt that has begun after `since`. Callers need no login, so they share
     /// attempts, and those keep their distance.
     async fn read_keys(self: Arc<Self>, since: Instant) -> Result<(), String> {

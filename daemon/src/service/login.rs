@@ -107,9 +107,13 @@ async fn by_signed_token(
         let mut may_be_valid = false;
         let issuers = state.config.children(&ISSUERS);
         // Two Kubernetes clusters may share one `iss`.
-        let issuers = Vec::from_iter(
+        let mut issuers = Vec::from_iter(
             issuers.filter(|it| it.1.string_field(ISSUER) == claims["iss"].as_str()),
         );
+        // One that lacks the token's key would read its keys again at each login.
+        issuers.sort_by_cached_key(|(name, entry)| {
+            !engine.workload_issuer(name, entry).is_ok_and(|it| it.has_key_for(token))
+        });
         for (name, entry) in issuers {
             match async { engine.workload_issuer(name, entry)?.verify(token).await }.await {
                 Ok(Some(workload)) => {

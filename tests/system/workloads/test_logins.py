@@ -340,3 +340,10 @@ def test_a_revoked_command_loses_its_cache_and_a_failing_one_keeps_it(
     cluster.output("user_modify", username="ci", trusts=[])
     ci(start, status=3)
     assert not cache.exists()
+
+
+def test_a_second_issuer_with_the_same_name_costs_the_first_no_reads(cluster, gitlab, shop):
+    cluster.output("user_issuer_set", name="west", issuer=gitlab.url, keys=key_set(key := Key()))
+    cluster.output("user_modify", username="ci", trusts=[TRUST | {"issuer": "west"}])
+    assert token_status(cluster, key.sign(claims_for(cluster, gitlab.url))) == 200
+    assert gitlab.asked == []
