@@ -89,7 +89,9 @@ export async function read(job, params = {}) {
  */
 export const readNarrowly = (job, params, name) =>
   read(job, params).catch((error) =>
-    error.data?.field === name ? read(job, { ...params, [name]: undefined }) : Promise.reject(error),
+    error.data?.field === name
+      ? read(job, { ...params, [name]: undefined })
+      : Promise.reject(error),
   );
 
 /**

@@ -38,8 +38,8 @@ export const readValue = (path) => read("config_get", { path }).catch(ignoreFail
 
 /** Returns `UNREAD` if the values are too large. @param {object} params */
 const readIfSmall = (params) =>
-  readNarrowly("config_get", { bytes_max: WHOLE_BYTES_MAX, ...params }, "bytes_max").catch((error) =>
-    error.data?.cause === "too_large" ? UNREAD : ignoreFailure(error),
+  readNarrowly("config_get", { bytes_max: WHOLE_BYTES_MAX, ...params }, "bytes_max").catch(
+    (error) => (error.data?.cause === "too_large" ? UNREAD : ignoreFailure(error)),
   );
 
 /**
