@@ -260,3 +260,15 @@ def test_the_unit_of_release_6808c253_works(machine):
     machine.wait_for_output("cat /srv/older", "hello")
     machine.set("shop/greeting", "again")
     machine.wait_for_output("cat /srv/older", "again")
+
+
+def test_the_agents_unit_serves_only_its_users_also_after_a_start_in_an_outage(machine):
+    settings = machine.run("grep ^TIEBEAM_ /etc/tiebeam/render.env")
+    machine.write("/etc/tiebeam/agent.env", f"{settings}\nOPTIONS=--users daemon\n")
+    machine.run("systemctl start tiebeam-agent")
+    read = "runuser -u {} -- curl -s 'localhost:8500/v1/kv/shop/port?raw'"
+    assert machine.run(read.format("daemon")) == "8080"
+    assert "not in --users" in machine.run(read.format("nobody"))
+    machine.run("systemctl stop tiebeamd; systemctl restart tiebeam-agent")
+    assert machine.run(read.format("daemon")) == "8080"
+    machine.run("systemctl stop tiebeam-agent")
