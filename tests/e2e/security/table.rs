@@ -9,6 +9,7 @@ mod costly;
 mod job_rows;
 mod owners;
 mod teams;
+mod workloads;
 
 use super::principals::{AccessLevel, PrincipalFixture, TestPrincipal, job_exec_params};
 use super::protocols::{FORMS, Outcome, ProtocolForm, RpcTestSession};
@@ -247,6 +248,7 @@ fn assert_method_access(crowd: &PrincipalFixture) {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     let listed = crowd.node.call(&crowd.node.admin(), "system.listMethods", json!([]));
     assert_eq!(listed, Ok(json!(METHODS.map(|(name, _, _)| name)[..])));
+    workloads::assert_access(crowd, &admins_job);
 }
 
 fn print_table(people: &[TestPrincipal], columns: &[(Vec<String>, Vec<AccessMismatch>)]) {
