@@ -88,7 +88,7 @@ def test_the_catalogue(client: Any) -> None:
     assert "Mandatory parameters" in client.job_help("user_create")
     description = client.job_desc("user_create")
     assert description.kind == "modify"
-    assert {"username", "userid", "group"} <= set(description.mandatory)
+    assert {"username", "group"} == set(description.mandatory)
     with pytest.raises(tiebeam.UnknownJob):
         client.job_desc("no_such_job")
 

@@ -197,8 +197,9 @@ fn every_command_has_golden_files_and_every_file_a_command() {
             name => expected.push(name.to_owned()),
         }
     }
-    // Two of these run another program, and an export is a file that no screen changes.
-    expected.retain(|name| !["config-env", "lock", "config-export"].contains(&name.as_str()));
+    // These print nothing or run another program, and an export is a file that no screen changes.
+    expected
+        .retain(|name| !["agent", "config-env", "lock", "config-export"].contains(&name.as_str()));
     for name in expected {
         assert!(GOLDEN.iter().any(|(golden, _)| *golden == name), "{name} has no golden file");
     }

@@ -118,7 +118,8 @@ fn parameter_errors_name_the_field_and_never_echo_the_value() {
                 for other in param.substitutes {
                     let mut both = example.clone();
                     both.insert(param.name.to_owned(), json!("alice"));
-                    both.insert((*other).to_owned(), json!("1001"));
+                    let is_name = d.find_param(other).is_some_and(|it| it.kind == ParamType::Name);
+                    both.insert((*other).to_owned(), json!(if is_name { "shop" } else { "1001" }));
                     assert_eq!(expect_param_error(d, &both).field.as_deref(), Some(param.name));
                 }
                 if matches!(param.kind, ParamType::Dict | ParamType::Object) {
