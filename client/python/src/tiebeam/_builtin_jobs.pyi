@@ -22,9 +22,9 @@ class BuiltInJobs(Generic[R]):
     ) -> R:
         """
         Approve another user's plan. `tiebeam approve ID` shows the plan, and then runs this job.
-        You must be in the group that the setting approvals.group names, and in exaadm or auditor.
-        An API token cannot approve. The plan's user can then apply it once. Returns `{plan, user,
-        approved_by, expires}`.
+        You must be in the group that the setting approvals.group names. Outside exaadm and auditor,
+        one of your permits must allow the whole call. An API token cannot approve. The plan's user
+        can then apply it once. Returns `{plan, user, approved_by, expires}`.
 
         Args:
             plan: the id of the dry run
@@ -35,8 +35,8 @@ class BuiltInJobs(Generic[R]):
         """
         List the open requests for an approval. Returns `[{plan, user, name, reason, state,
         approved_by, expires, stale}]`, oldest first. `state` is waiting or approved. `stale` is a
-        path that has changed since the plan was made, or null. You see the plans whose jobs you may
-        see.
+        path that has changed since the plan was made, or null. You see your own plans, and those
+        that you may decide on.
         """
     def approval_reject(
         self, *,
@@ -240,14 +240,17 @@ class BuiltInJobs(Generic[R]):
     def cluster_export(
         self, *,
         name: str | None = ...,
+        paths: Sequence[Any] | None = ...,
     ) -> R:
         """
         Describe the cluster as a definition. Returns the settings, groups, users, schemas, values,
         credentials, programs, profiles, advice, devices, templates, feeds, schedules and permits,
-        without defaults and operating state. Each secret is `{$secret: PATH}`.
+        without defaults and operating state. Each secret is `{$secret: PATH}`. A permit with
+        cluster_diff exports its own values and schemas, and an owner's service users.
 
         Args:
             name: the definition's `name`, by which the cluster knows what it has applied
+            paths: export only the values at these paths, or none for [] (default: all)
         """
     def cluster_freeze_add(
         self, *,
@@ -464,6 +467,7 @@ class BuiltInJobs(Generic[R]):
         self, *,
         from_: int | str,
         to: int | str | None = ...,
+        path: str | None = ...,
     ) -> R:
         """
         Show what changed between two revisions. Returns the changes from revision `from` to
@@ -473,6 +477,7 @@ class BuiltInJobs(Generic[R]):
         Args:
             from_: the earlier revision
             to: the later revision (default: the newest)
+            path: compare only this path, such as app/web (default: everything)
         """
     def config_get(
         self, *,
@@ -482,6 +487,9 @@ class BuiltInJobs(Generic[R]):
         depth: int | str | None = ...,
         paths: Sequence[Any] | None = ...,
         origin: bool | None = ...,
+        after: str | None = ...,
+        find: str | None = ...,
+        bytes_max: int | str | None = ...,
     ) -> R:
         """
         Show the configuration or a part of it. Returns the value at `path`, or the whole
@@ -499,6 +507,12 @@ class BuiltInJobs(Generic[R]):
                 key
             origin: with `paths`: return `[{key, value, from}]`, which has each value's path
                 (default: false)
+            after: return only one piece of the map: the values that follow this path, in the order
+                of keys. Begin with `path` itself, go on with each piece's last path, and end at an
+                empty piece
+            find: return only the keys whose name or value has this text, in any case: the first 200
+                of each
+            bytes_max: fail if a map has more bytes than this, from 512 KiB to the default of 8 MiB
         """
     def config_log(
         self, *,
@@ -1824,6 +1838,7 @@ class BuiltInJobs(Generic[R]):
         from_: str | None = ...,
         skip: int | str | None = ...,
         headers: str | None = ...,
+        team: str | None = ...,
     ) -> R:
         """
         Send the history to a webhook, a chat, a mailbox or a file. A new feed starts with the
@@ -1846,6 +1861,7 @@ class BuiltInJobs(Generic[R]):
             from_: the sender address for mail (default: chosen by sendmail)
             skip: never send the messages up to this record, such as one that the receiver refuses
             headers: further HTTP headers, one `Name: value` on each line, such as a token
+            team: for a new feed: send only this team's jobs and requests (default: an owner's team)
         """
     def feed_test(
         self, *,
@@ -2245,7 +2261,7 @@ class BuiltInJobs(Generic[R]):
     def group_create(
         self, *,
         groupname: str,
-        groupid: int | str,
+        groupid: int | str | None = ...,
     ) -> R:
         """
         Create a group. A new group grants no rights by itself, because jobs refer to the built-in
@@ -2253,7 +2269,7 @@ class BuiltInJobs(Generic[R]):
 
         Args:
             groupname: the group's name: up to 32 lowercase letters, digits, _ and -
-            groupid: a numeric id that no other group has
+            groupid: a numeric id that no other group has (default: an unused one)
         """
     def group_delete(
         self, *,
@@ -2707,8 +2723,8 @@ class BuiltInJobs(Generic[R]):
                 device_power[/TO], device_run[/PROGRAM], firmware_update; for paths: config_get,
                 config_set, config_merge, config_delete, config_log, config_diff, config_blame,
                 config_undo, config_schema_set/secrets, template_servers, cluster_diff,
-                cluster_apply, or team for all but config_diff; for the path app: cluster_export; or
-                the jobs of plug-ins
+                cluster_apply, or team for all but config_diff; for a group's paths: owner; for the
+                path app: cluster_export; or the jobs of plug-ins
             devices: the devices that the permit covers: any selector except `failed:JOB`
             paths: paths below `app`, in place of `devices`
             where: for a plug-in's job: the value, or the list of values, that each of these
@@ -2717,7 +2733,7 @@ class BuiltInJobs(Generic[R]):
             ttl_s: seconds for which the permit is valid (default: until it is revoked)
             uses: how many devices the holder may run actions on (default: no limit)
             bytes_max: the size to which the holder may grow all `paths` together (default: no
-                limit)
+                limit, and 4 MiB with owner)
             free: the calls that it covers need no approval (default: false)
         """
     def permit_list(
@@ -2725,8 +2741,8 @@ class BuiltInJobs(Generic[R]):
     ) -> R:
         """
         List the permits that are valid. Returns `[{permit, to, may, devices, by, until, uses}]`,
-        where `uses` is the number of uses left. Users outside exaadm and auditor see only their own
-        permits.
+        where `uses` is the number of uses left. Users outside exaadm and auditor see their own
+        permits, and owners those of their service users.
         """
     def permit_revoke(
         self, *,
@@ -3401,7 +3417,8 @@ class BuiltInJobs(Generic[R]):
         Create an API token, with which a program logs in as a user. Returns `{id, name, user,
         issuer, expires, last_used, token}`. The token is shown only to you, for 10 minutes, and
         only its hash is stored. It has the user's rights, but cannot create tokens, set passwords
-        or open the console. Only exaadm may name another user.
+        or open the console. Only exaadm may name another user, and an owner the team's service
+        users.
 
         Args:
             name: the token's name, such as ci
@@ -3419,7 +3436,8 @@ class BuiltInJobs(Generic[R]):
         Create an API token, with which a program logs in as a user. Returns `{id, name, user,
         issuer, expires, last_used, token}`. The token is shown only to you, for 10 minutes, and
         only its hash is stored. It has the user's rights, but cannot create tokens, set passwords
-        or open the console. Only exaadm may name another user.
+        or open the console. Only exaadm may name another user, and an owner the team's service
+        users.
 
         Args:
             name: the token's name, such as ci
@@ -3437,7 +3455,8 @@ class BuiltInJobs(Generic[R]):
         Create an API token, with which a program logs in as a user. Returns `{id, name, user,
         issuer, expires, last_used, token}`. The token is shown only to you, for 10 minutes, and
         only its hash is stored. It has the user's rights, but cannot create tokens, set passwords
-        or open the console. Only exaadm may name another user.
+        or open the console. Only exaadm may name another user, and an owner the team's service
+        users.
 
         Args:
             name: the token's name, such as ci
@@ -3450,8 +3469,8 @@ class BuiltInJobs(Generic[R]):
     ) -> Result[list[outputs.Token]]:
         """
         List the API tokens that are valid. Returns `[{id, name, user, issuer, expires,
-        last_used}]`. `last_used` is noted once an hour. Users outside exaadm see only their own
-        tokens.
+        last_used}]`. `last_used` is noted once an hour. Users outside exaadm see their own tokens,
+        and owners those of their service users.
         """
     @overload
     def token_list(
@@ -3459,8 +3478,8 @@ class BuiltInJobs(Generic[R]):
     ) -> Coroutine[Any, Any, Result[list[outputs.Token]]]:
         """
         List the API tokens that are valid. Returns `[{id, name, user, issuer, expires,
-        last_used}]`. `last_used` is noted once an hour. Users outside exaadm see only their own
-        tokens.
+        last_used}]`. `last_used` is noted once an hour. Users outside exaadm see their own tokens,
+        and owners those of their service users.
         """
     @overload
     def token_list(
@@ -3468,8 +3487,8 @@ class BuiltInJobs(Generic[R]):
     ) -> Awaitable[Result[list[outputs.Token]]]:
         """
         List the API tokens that are valid. Returns `[{id, name, user, issuer, expires,
-        last_used}]`. `last_used` is noted once an hour. Users outside exaadm see only their own
-        tokens.
+        last_used}]`. `last_used` is noted once an hour. Users outside exaadm see their own tokens,
+        and owners those of their service users.
         """
     def token_revoke(
         self, *,
@@ -3485,18 +3504,21 @@ class BuiltInJobs(Generic[R]):
         Args:
             name: the token's name, such as ci
             username: the token's user (default: the caller)
-            cancel_jobs: cancel the token's jobs that have not begun (default: false)
+            cancel_jobs: cancel the token's jobs that have not begun, and pause its schedules
+                (default: false)
         """
     def user_create(
         self, *,
         username: str,
-        userid: int | str,
-        group: int | str,
+        userid: int | str | None = ...,
+        group: int | str | None = ...,
         password: str | None = ...,
         login_enabled: bool | None = ...,
         additional_groups: Sequence[Any] | None = ...,
         authorized_keys: Sequence[Any] | None = ...,
         encode_passwd: bool | None = ...,
+        team: str | None = ...,
+        trusts: Sequence[Any] | None = ...,
     ) -> R:
         """
         Create a user. Without `password`, the job returns `{one_time_secret, expires}`. The secret
@@ -3509,13 +3531,17 @@ class BuiltInJobs(Generic[R]):
 
         Args:
             username: the user's name: up to 64 lowercase letters, digits, _, -, . and @
-            userid: a numeric id that no other user has, such as 1001
+            userid: a numeric id that no other user has, such as 1001 (default: an unused one)
             group: the name or id of the primary group, such as exausers
             password: the password, or its hash with encode_passwd: false
             login_enabled: whether the user may log in (default: true)
             additional_groups: additional groups, such as [monitor]
             authorized_keys: public keys, one string each
             encode_passwd: set to false if `password` is already a hash (default: true)
+            team: make a service user of this team, named TEAM.NAME, which has only permits and API
+                tokens
+            trusts: the signed tokens that log in as this user, such as [{issuer: gitlab,
+                project_id: 20}], or []
         """
     def user_delete(
         self, *,
@@ -3576,6 +3602,38 @@ class BuiltInJobs(Generic[R]):
             username: the name of the user
             userid: the numeric id of the user
         """
+    def user_issuer_remove(
+        self, *,
+        name: str,
+    ) -> R:
+        """
+        Stop accepting an issuer's tokens. Also removes the trusts that name it, and ends the open
+        calls of its tokens.
+
+        Args:
+            name: the issuer's name
+        """
+    def user_issuer_set(
+        self, *,
+        name: str,
+        issuer: str | None = ...,
+        keys: str | None = ...,
+        teams: Mapping[str, Any] | None = ...,
+        authority: str | None = ...,
+    ) -> R:
+        """
+        Accept the signed tokens of Kubernetes, GitLab or GitHub. Contacts no server, and lets
+        nobody in until a user's `trusts` name the issuer. While `issuer` is the same, a setting
+        that you do not give stays, and null resets it. `config get sign_on/issuers` shows them.
+
+        Args:
+            name: the name by which trusts refer to it
+            issuer: the claim `iss` of its tokens, such as https://gitlab.example.org
+            keys: its public keys as a JSON Web Key Set (default: each node reads them by discovery)
+            teams: the teams that may trust it, each with the claims that its tokens must have
+            authority: the server's CA certificate, in PEM format (default: the system's CA
+                certificates)
+        """
     def user_ldap_remove(
         self,
     ) -> R:
@@ -3635,7 +3693,8 @@ class BuiltInJobs(Generic[R]):
     ) -> Result[dict[str, outputs.User]]:
         """
         List the users. Returns one entry per user, by name: `{name, id, group, additional_groups,
-        login_enabled, authorized_keys, has_password}`.
+        login_enabled, authorized_keys, has_password}`. An owner gets the team's service users,
+        which have `team`.
         """
     @overload
     def user_list(
@@ -3643,7 +3702,8 @@ class BuiltInJobs(Generic[R]):
     ) -> Coroutine[Any, Any, Result[dict[str, outputs.User]]]:
         """
         List the users. Returns one entry per user, by name: `{name, id, group, additional_groups,
-        login_enabled, authorized_keys, has_password}`.
+        login_enabled, authorized_keys, has_password}`. An owner gets the team's service users,
+        which have `team`.
         """
     @overload
     def user_list(
@@ -3651,7 +3711,8 @@ class BuiltInJobs(Generic[R]):
     ) -> Awaitable[Result[dict[str, outputs.User]]]:
         """
         List the users. Returns one entry per user, by name: `{name, id, group, additional_groups,
-        login_enabled, authorized_keys, has_password}`.
+        login_enabled, authorized_keys, has_password}`. An owner gets the team's service users,
+        which have `team`.
         """
     def user_modify(
         self, *,
@@ -3661,6 +3722,9 @@ class BuiltInJobs(Generic[R]):
         additional_groups: Sequence[Any] | None = ...,
         authorized_keys: Sequence[Any] | None = ...,
         take_over: bool | None = ...,
+        add_groups: Sequence[Any] | None = ...,
+        remove_groups: Sequence[Any] | None = ...,
+        trusts: Sequence[Any] | None = ...,
     ) -> R:
         """
         Change a user's groups, keys or login. Fields that you do not give are unchanged, and a list
@@ -3678,6 +3742,10 @@ class BuiltInJobs(Generic[R]):
             authorized_keys: the complete list of public keys, or [] for none
             take_over: become the owner of the user's schedules, which then run with your rights
                 (default: false)
+            add_groups: groups to add to the additional ones
+            remove_groups: additional groups to remove
+            trusts: the signed tokens that log in as this user, such as [{issuer: gitlab,
+                project_id: 20}], or []
         """
     def user_oidc_remove(
         self,
