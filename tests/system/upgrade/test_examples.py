@@ -29,7 +29,10 @@ pytestmark = [pytest.mark.long, pytest.mark.released, pytest.mark.timeout(3600)]
 # the changelog's newest section. A failure prints the entry to add. A release empties this map.
 #
 #     "tutorial": {"tiebeam config undo 11.35 --yes": "Scripts that undo a change must …"},
-BREAKS = {}
+BREAKS = {
+    source: {"the whole test": "Expect an id that the master has picked"}
+    for source in ("api", "api-json-rpc")
+}
 
 # Each command of these pages is an example.
 DEMO_PAGES = ["acts", "adding-a-job", "change-control", "command-line", "configuration"]
