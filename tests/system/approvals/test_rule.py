@@ -343,9 +343,11 @@ def test_an_approved_template_rolls_out_free_values(make_cluster, tmp_path):
     assert motd.read_text() == "two"
 
 
-def test_a_plugin_is_added_by_its_dry_run(cluster, rule):
+def test_a_plugin_is_added_by_a_repeat_or_by_its_dry_run(cluster, rule):
     shell = shell_of(cluster)
-    assert "--dry-run" in shell(f"plugin add {EXAMPLES}/disk", 3)
+    grant(rule.lea, asked_in(shell(f"plugin add {EXAMPLES}/disk", 3)))
+    shell(f"plugin add {EXAMPLES}/disk")
+    rule.run("plugin_remove", plugin_name="disk")
     planned = plan_in(shell(f"plugin add {EXAMPLES}/disk --dry-run"))
     grant(rule.lea, planned)
     shell(f"apply {planned}")

@@ -30,7 +30,7 @@ REFUSED = {
     "map of permits": ("permits: {}", "1: permits: "),
     "null entry": ("devices:\n  n1:", "2: devices/n1: "),
     "unknown field": ("users:\n  a: {userid: 9, group: web, shel: x}", "2: users/a: .*shel"),
-    "missing field": ("groups:\n  a: {}", "2: groups/a: .*groupid"),
+    "missing field": ("users:\n  a: {}", "2: users/a: .*group"),
     "unknown field of a device": ("devices:\n  n2: {bmc: {adress: x}}", "2: devices/n2: .*adress"),
     "unknown field of a profile": ("profiles:\n  p: {lables: {}}", "2: profiles/p: .*lables"),
     "unknown setting": ("settings:\n  jobs: {deadline: 5}", "2: settings/jobs: .*deadline"),

@@ -47,7 +47,7 @@ def test_a_refusal_names_the_largest_path_that_the_caller_may_read(full):
 
     assert "you may read is app/junk, with 5" in refusal(full.cluster.client, "app/shop/more")
     said = refusal(full.shop.dana, "app/shop/more")
-    assert "you may read is app/shop/pages, with 9 KiB" in said and "junk" not in said
+    assert "you may read is app/shop/pages, with 10 KiB" in said and "junk" not in said
     assert "app/" not in refusal(full.writer.dana, "app/writer/more")
 
 

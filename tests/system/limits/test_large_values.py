@@ -116,7 +116,7 @@ def test_a_large_read_is_refused_and_names_smaller_paths(cluster, team):
         for more in ({}, {"depth": 9}, {"bytes_max": 64 * MIB}):
             refused = read(client, path=path, **more)
             assert (refused.cause, refused.output) == ("too_large", {"revision": revision(cluster)})
-            assert named in refused.description and f"at most {8 * MIB}" in refused.description
+            assert named in refused.description and "the 8192 KiB" in refused.description
     assert "tiebeam config export" in team.dana.shell(f"config get {PATH}", status=1)
     assert read(team.dana, paths=[PATH, f"{PATH}/web"]).cause == "too_large"
 

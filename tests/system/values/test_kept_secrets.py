@@ -186,18 +186,19 @@ def test_a_copy_of_a_hash_does_not_become_the_secret(cluster):
         assert vault.first["pw"] not in str(client.config_get(public, reveal=True))
 
 
-def test_only_an_approval_frees_it_from_the_rule(cluster, admin, vault):
+def test_an_old_secret_is_exempt_only_where_a_new_one_is(cluster, admin, vault):
     change = admin.config_set(vault.path, {"host": "db2"}, remove_secrets=True)
     params = {"revision": change.revision}
-    rule = Rule(cluster).turn_on(free_paths=[vault.path])
+    rule = Rule(cluster).turn_on()
     try:
-        with rule.free_permit("config_undo", "config_set", paths=[vault.path]):
+        with rule.free_permit("config_undo", paths=[vault.path]):
             assert_refused(admin, "config_undo", params)
             assert_refused(admin, "config_undo", params | {"secrets": True})
             admin.exec("config_undo", params | {"secrets": False})
         assert revealed(cluster, vault.path) == {"host": "db1"}
-        admin.config_set(f"{vault.path}/host", "db2")
-        rule.run("config_undo", params)
+        with rule.free_permit("config_undo", "config_set", paths=[vault.path]):
+            admin.config_set(f"{vault.path}/host", "db2")
+            admin.exec("config_undo", params)
     finally:
         rule.turn_off()
     assert revealed(cluster, vault.path) == vault.first

@@ -131,7 +131,7 @@ def test_each_path_needs_a_permit_for_reading_and_any_such_permit_will_do(cluste
 def test_paths_that_overlap_cannot_multiply_an_answer(admin):
     nested = ["app/deep" + "/x" * depth for depth in range(25)]
     admin.config_set(nested[-1], {str(key): "v" * 50_000 for key in range(8)})
-    with pytest.raises(tiebeam.TooLarge, match="repeat"):
+    with pytest.raises(tiebeam.TooLarge, match="lie below another one"):
         admin.values(nested)
     admin.config_delete(nested[0])
 
