@@ -20,15 +20,24 @@ SITE = """server {
     location / { return {{ app.web.status[node.name] | default(200) }} "{{ app.web.text }}"; }
 }
 """
-# A reload returns before the new workers run, so this waits for the text in the file.
-# The status must be that of the same request, because an old worker can answer the next one.
-VERIFY = r"""address=$(sed -n 's/ *listen \(.*\);/\1/p' "$0"); text=$(cut -sd'"' -f2 "$0")
+
+
+def verify_script(target, pause_s):
+    """A reload returns before the new workers run, so this waits for the text in the file `$0`.
+
+    The status must be that of the same request, because an old worker can answer the next one.
+    """
+    return f"""text=$(cut -sd'"' -f2 "$0")
 for _ in $(seq 500); do
-    body=$(curl -s --fail-with-body --noproxy '*' "$address"); status=$?
+    body=$(curl -s --fail-with-body --noproxy '*' {target}); status=$?
     [ "$body" = "$text" ] && exit "$status"
-    sleep 0.01
+    sleep {pause_s}
 done
 exit 1"""
+
+
+ADDRESS = r"""address=$(sed -n 's/ *listen \(.*\);/\1/p' "$0"); """
+VERIFY = ADDRESS + verify_script('"$address"', pause_s=0.01)
 
 
 def allow_templates(node, *programs):

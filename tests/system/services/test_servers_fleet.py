@@ -7,12 +7,14 @@ TIEBEAM_RENDERERS sets another number of servers.
 
 import contextlib
 import os
+import subprocess
 import time
 
 import pytest
 
 from lab.cluster import PATIENCE, QUICK_ELECTIONS, need, program, wait_for
 from lab.neighbour import serving
+from lab.nginx import verify_script
 from lab.render import Renderer, Server
 from lab.servers import states
 from lab.watchers import Service
@@ -25,9 +27,7 @@ http { access_log off; server { listen unix:web.sock;
     return {{ 200 if app.shop.port is even else 503 }} "{{ app.shop.port }}.log";
 } }
 """
-# A reload returns before nginx serves the new file.
-VERIFY = """get() { curl -s --unix-socket web.sock "$@" localhost; }
-until answer=$(get) && grep -qF "$answer" a.conf; do sleep 0.1; done; get --fail"""
+VERIFY = verify_script("--unix-socket web.sock localhost", pause_s=0.1)
 # Odd values are bad.
 CHANGES = [
     (8001, []),
@@ -44,7 +44,7 @@ class Web(Server):
 
     def __init__(self, stack, service, folder):
         super().__init__(service, folder)
-        reload, verify = self.shell("kill -HUP $(cat pid)"), self.shell(VERIFY)
+        reload, verify = self.shell("kill -HUP $(cat pid)"), [*self.shell(VERIFY), "a.conf"]
         self.write_template(TEXT, reads=["app/shop"], reload=reload, verify=verify)
         self.running = stack.enter_context(contextlib.ExitStack())
         self.boot()
@@ -127,6 +127,20 @@ def start_fleet(stack, cluster, folder, count):
 
 def loading(fleet, value):
     return [it.folder.name for it in fleet if "start worker processes" in it.text(f"{value}.log")]
+
+
+@pytest.mark.parametrize(("old", "new", "status"), [(200, 503, 22), (503, 200, 0)])
+def test_verify_takes_no_answer_of_an_old_worker(tmp_path, old, new, status):
+    """The two answers alternate here, as they may for 100 ms after a reload."""
+    (tmp_path / "both.conf").write_text(
+        "daemon off; pid pid; events {} http { access_log off; server { listen unix:web.sock;"
+        f"if ($connection ~ [13579]$) {{ return {old} old; }} return {new} new; }} }}"
+    )
+    (tmp_path / "a.conf").write_text(f'return {new} "new";')
+    nginx = [need("nginx"), "-p", tmp_path, "-c", "both.conf", "-e", "stderr"]
+    with serving(nginx, tmp_path / "nginx.out", str(tmp_path / "web.sock")):
+        ended = subprocess.run(["sh", "-c", VERIFY, "a.conf"], cwd=tmp_path, timeout=PATIENCE)
+    assert ended.returncode == status
 
 
 def test_a_bad_value_is_reverted_after_the_first_server(make_cluster, tmp_path):
