@@ -131,10 +131,13 @@ def loading(fleet, value):
 
 @pytest.mark.parametrize(("old", "new", "status"), [(200, 503, 22), (503, 200, 0)])
 def test_verify_takes_no_answer_of_an_old_worker(tmp_path, old, new, status):
-    """The two answers alternate here, as they may for 100 ms after a reload."""
+    """The two answers alternate here, as they may for 100 ms after a reload.
+
+    `serving` takes the first connection, so the script gets the old answer first.
+    """
     (tmp_path / "both.conf").write_text(
         "daemon off; pid pid; events {} http { access_log off; server { listen unix:web.sock;"
-        f"if ($connection ~ [13579]$) {{ return {old} old; }} return {new} new; }} }}"
+        f"if ($connection ~ [02468]$) {{ return {old} old; }} return {new} new; }} }}"
     )
     (tmp_path / "a.conf").write_text(f'return {new} "new";')
     nginx = [need("nginx"), "-p", tmp_path, "-c", "both.conf", "-e", "stderr"]
