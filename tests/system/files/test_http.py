@@ -225,6 +225,7 @@ def test_port_and_folder_follow_a_reload(make_cluster):
         )
     node.process.send_signal(signal.SIGHUP)
     wait_for("the copy", (node.folder / "f/buckets/b/x").exists)
+    wait_for("the end of the reload", lambda: "needs_restart=" in node.log())
     with session(cluster) as http:
         assert http.get(f"https://{node.host}:{BUCKETFS_PORT}/b/x").content == b"x"
         assert http.post(f"https://{node.host}:{BUCKETFS_PORT}/rpc2").status_code == 405
