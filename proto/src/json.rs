@@ -17,6 +17,11 @@ use std::fmt;
 /// Toward the limit on the number of JSON values, an object counts as this many values.
 const OBJECT_WEIGHT: usize = 4;
 
+/// The items of a list. Any other value stands for a list of itself.
+pub fn one_or_many(value: &Value) -> &[Value] {
+    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
+}
+
 /// Estimates the bytes that a value takes in memory. This can far exceed the length of its JSON.
 pub fn weight(value: &Value) -> usize {
     const VALUE_BYTES: usize = size_of::<Value>();

@@ -13,6 +13,7 @@ use jsonwebtoken::jwk::Jwk;
 use reqwest::{StatusCode, Url};
 use serde_json::Value;
 use tiebeam_jobs::shared::sign_on::OidcSettings;
+use tiebeam_proto::json::one_or_many;
 use tiebeam_proto::jwt::claim;
 
 pub struct Person {
@@ -117,8 +118,7 @@ impl Provider {
         if is_unverified && (name_claim == "email" || groups_claim == "email") {
             return Err("the provider has not verified your mail address".to_owned());
         }
-        let groups = find(groups_claim).ok();
-        let groups = groups.map(|it| it.as_array().map_or(std::slice::from_ref(it), |list| list));
+        let groups = find(groups_claim).ok().map(one_or_many);
         let text = |value: &Value| value.as_str().map_or(value.to_string(), str::to_owned);
         Ok(Person {
             subject: format!("{issuer} {}", text(&claims["sub"])),

@@ -7,6 +7,7 @@ use crate::config::tree::TreeNode;
 use crate::replicated_state::State;
 use serde_json::{Map, Value};
 use std::borrow::Cow;
+use tiebeam_proto::json::one_or_many;
 use tiebeam_proto::jwt::claim;
 use tiebeam_proto::time::Time;
 
@@ -31,10 +32,6 @@ pub fn as_text(value: &Value) -> Option<Cow<'_, str>> {
         Value::Bool(_) | Value::Number(_) => Some(value.to_string().into()),
         _ => None,
     }
-}
-
-pub fn one_or_many(value: &Value) -> &[Value] {
-    value.as_array().map_or(std::slice::from_ref(value), |all| all)
 }
 
 fn allows(allowed: &Value, value: &Value) -> bool {

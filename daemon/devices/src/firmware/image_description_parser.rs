@@ -4,6 +4,7 @@
 use super::image::FirmwareImageMetadata;
 use serde_json::{Value, json};
 use tiebeam_core::config::tree::merge_patch;
+use tiebeam_proto::json::one_or_many;
 use tiebeam_proto::yaml::{self, Content, Node};
 
 const LIST_FIELDS: [&str; 10] = [
@@ -37,7 +38,7 @@ pub fn is_other_json(bytes: &[u8]) -> bool {
     let keys = ["component", "file", "fileName", "firmwareVersion", "fits"];
     serde_json::from_str(&tiebeam_proto::pem::text(bytes)).is_ok_and(|all: Value| {
         let all = all.get("images").unwrap_or(&all);
-        let entries = all.as_array().map_or(std::slice::from_ref(all), Vec::as_slice);
+        let entries = one_or_many(all);
         !entries.iter().any(|entry| keys.iter().any(|key| entry.get(key).is_some()))
     })
 }

@@ -10,6 +10,7 @@ use tiebeam_core::job::declaration::{Caller, Declaration, Params};
 use tiebeam_devices::hostlist::{self, compress_names};
 use tiebeam_devices::selector::{failed_job, split_selectors};
 use tiebeam_proto::error::shown;
+use tiebeam_proto::json::one_or_many;
 use tiebeam_proto::record::{JobRecord, Mode};
 use tiebeam_proto::{Outcome, RpcError};
 
@@ -74,7 +75,7 @@ impl Failures {
 fn selectors(job: &Declaration, params: &Params) -> Option<Vec<String>> {
     let given =
         params.get(DEVICES.name).filter(|_| job.plugin.is_none() && job.name != "permit_issue")?;
-    let items = given.as_array().map_or(std::slice::from_ref(given), Vec::as_slice);
+    let items = one_or_many(given);
     items.iter().map(|item| item.as_str().map(str::to_owned)).collect()
 }
 

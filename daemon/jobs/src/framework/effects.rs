@@ -9,6 +9,7 @@ use tiebeam_core::bucket_files::BucketFileChange;
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::raft_proposal::{JobFunctionResult, PlannedStateWrite};
 use tiebeam_core::saved_plans::PlanMark;
+use tiebeam_proto::json::one_or_many;
 use tiebeam_proto::locks;
 
 const NAMED_MAX: usize = 10;
@@ -17,7 +18,7 @@ const NAMED_MAX: usize = 10;
 pub(super) fn add_declared(plan: &mut JobFunctionResult, job: &Declaration, params: &Params) {
     let Some(preview) = plan.dry_run.as_mut().filter(|_| !job.effect.is_empty()) else { return };
     let effect = params.iter().fold(job.effect.to_owned(), |text, (name, value)| {
-        let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+        let items = one_or_many(value);
         let words = Vec::from_iter(items.iter().filter_map(Value::as_str));
         text.replace(&format!("{{{name}}}"), &list_some(&words, NAMED_MAX))
     });

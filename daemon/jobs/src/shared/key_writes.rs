@@ -16,6 +16,7 @@ use tiebeam_core::job::value_access::ValueAccess;
 use tiebeam_core::templates::all_templates;
 use tiebeam_core::{ConfigPath, ConfigTree, State};
 use tiebeam_proto::json::integers_fit_i64;
+use tiebeam_proto::json::one_or_many;
 use tiebeam_proto::keys::{INDEX_OUTPUT, KeyMatch, TOO_LARGE_OUTPUT};
 use tiebeam_proto::{FailureCause, RpcError};
 
@@ -174,15 +175,14 @@ fn schema_types(run: &Run, path: &ConfigPath) -> Vec<String> {
 }
 
 fn types_of(schema: &Value) -> Option<Vec<String>> {
-    fn items(value: &Value) -> impl Iterator<Item = &Value> {
-        value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice).iter()
-    }
     if let Some(named) = schema.get("type") {
-        return Some(items(named).filter_map(Value::as_str).map(str::to_owned).collect());
+        return Some(
+            one_or_many(named).iter().filter_map(Value::as_str).map(str::to_owned).collect(),
+        );
     }
     let values = match schema.get("const") {
         Some(only) => vec![only],
-        None => items(schema.get("enum")?).collect(),
+        None => one_or_many(schema.get("enum")?).iter().collect(),
     };
     let types = values.into_iter().filter_map(|it| typed_as(it).or(it.as_str().map(|_| "string")));
     Some(BTreeSet::from_iter(types).into_iter().map(str::to_owned).collect())

@@ -12,6 +12,7 @@ use tiebeam_core::device_action_state::PermitsCoveringJob;
 use tiebeam_core::job::declaration::{Caller, Declaration, Params};
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_core::{ConfigPath, State, feed_cursor, freezes};
+use tiebeam_proto::json::one_or_many;
 use tiebeam_proto::{ErrorCode, RpcError};
 
 const JOBS: [&str; 16] = [
@@ -59,11 +60,7 @@ pub fn check_feed_host(state: &State, host: &str) -> Result<(), String> {
 }
 
 fn texts<'a>(params: &'a Params, name: &str) -> impl Iterator<Item = &'a str> {
-    let given = params.get(name);
-    given
-        .into_iter()
-        .chain(given.and_then(Value::as_array).into_iter().flatten())
-        .filter_map(Value::as_str)
+    params.get(name).into_iter().flat_map(one_or_many).filter_map(Value::as_str)
 }
 
 fn is_within(permit: &Permit, path: &str) -> bool {

@@ -8,6 +8,7 @@ use tiebeam_core::access::permits::Permit;
 use tiebeam_core::device_action_state::PermitsCoveringJob;
 use tiebeam_core::job::declaration::{Caller, Declaration, ParamType, Params, Redaction};
 use tiebeam_proto::RpcError;
+use tiebeam_proto::json::one_or_many;
 
 type Limits = BTreeMap<String, Vec<String>>;
 
@@ -36,7 +37,7 @@ pub(crate) fn parse_limits(jobs: &[&Declaration], given: &Params) -> Result<Limi
                 return Err(RpcError::invalid("where", why));
             }
         }
-        let allowed = allowed.as_array().map_or(std::slice::from_ref(allowed), Vec::as_slice);
+        let allowed = one_or_many(allowed);
         let texts: Option<Vec<_>> = allowed.iter().map(text).collect();
         let wrong =
             || RpcError::invalid("where", format!("give `{name}` a value, or a list of them"));

@@ -3,11 +3,12 @@
 use crate::Run;
 use serde_json::Value;
 use tiebeam_core::access::workloads::{
-    Claims, ISSUER, ISSUERS, TRUSTS, as_text, is_within, one_or_many, trusts_of,
+    Claims, ISSUER, ISSUERS, TRUSTS, as_text, is_within, trusts_of,
 };
 use tiebeam_core::job::declaration::{Param, ParamType};
 use tiebeam_core::{State, feature_level};
 use tiebeam_proto::RpcError;
+use tiebeam_proto::json::one_or_many;
 
 /// The most trusts of a user, claims of a trust, and values of a claim, each.
 const ITEMS_MAX: usize = 32;

@@ -14,6 +14,7 @@ use tiebeam_core::job::declaration::{Declaration, Param, ParamType, Params, Reda
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::network_address::ValidatedNetworkAddress;
+use tiebeam_proto::json::one_or_many;
 use tiebeam_proto::{Outcome, RpcError};
 
 /// A login may wait 5 s for each server.
@@ -199,7 +200,7 @@ fn group_map(state: &State, given: Option<&Params>) -> Result<GroupMap, RpcError
         if !known.contains_key(group) {
             return Err(RpcError::no_such("groups", "group", group, known.keys().map(|it| &**it)));
         }
-        let items = external.as_array().map_or(std::slice::from_ref(external), |items| items);
+        let items = one_or_many(external);
         let name = |item: &Value| item.as_str().filter(|it| !it.is_empty()).map(str::to_owned);
         let names = Option::<Vec<_>>::from_iter(items.iter().map(name)).unwrap_or_default();
         require(!names.is_empty(), "groups", &format!("give {group} a list of external groups"))?;

@@ -7,6 +7,7 @@ use super::source::TimelineError;
 use crate::search_filter::SkippedValueJobs;
 use serde_json::{Map, Value};
 use std::fmt;
+use tiebeam_proto::json::one_or_many;
 use tiebeam_proto::path::{escape, unescape};
 use tiebeam_proto::timeline::Names;
 
@@ -122,8 +123,7 @@ impl Subject {
 
 fn names_at(fields: &Map<String, Value>, keys: &[&str]) -> Vec<String> {
     let values = keys.iter().filter_map(|key| fields.get(*key));
-    let items = values.flat_map(|it| it.as_array().map_or(std::slice::from_ref(it), Vec::as_slice));
-    items.filter_map(name_in).collect()
+    values.flat_map(one_or_many).filter_map(name_in).collect()
 }
 
 /// The things of one kind that a job's parameters name.
