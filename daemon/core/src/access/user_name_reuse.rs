@@ -84,10 +84,7 @@ pub(crate) struct AccountDiff {
 impl AccountDiff {
     pub(crate) fn from_config_diff(old: &ConfigTree, new: &ConfigTree) -> AccountDiff {
         let mut changes = AccountDiff::default();
-        let old = old.get_by_segments(&["users"]).and_then(|users| users.as_map());
-        let new = new.get_by_segments(&["users"]).and_then(|users| users.as_map());
-        let Some((old, new)) = old.zip(new) else { return changes };
-        for (name, before, after) in old.changed_children(new) {
+        for (name, before, after) in old.changed_children(new, &["users"]) {
             let before = before.as_ref().and_then(|user| user.leaf_child_value("id"));
             let after = after.as_ref().and_then(|user| user.leaf_child_value("id"));
             if before != after {

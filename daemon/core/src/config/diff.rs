@@ -5,7 +5,7 @@
 //! a separate change.
 
 use super::path::ConfigPath;
-use super::tree::{ConfigTree, TreeError, TreeNode};
+use super::tree::{ChildDiff, ConfigTree, TreeError, TreeNode};
 use std::sync::Arc;
 use tiebeam_proto::limits::{DIFF_BYTES_MAX, VALUES_BYTES_MAX};
 use tiebeam_proto::record::{Change, ChangeOp};
@@ -39,6 +39,14 @@ impl Difference {
     /// About the size of its change as JSON.
     pub fn size_bytes(&self) -> usize {
         CHANGE_BYTES + self.at.as_str().len() + self.sizes().iter().sum::<usize>()
+    }
+}
+
+impl ConfigTree {
+    /// The entries of a map that differ in `other`. There are none unless both have that map.
+    pub fn changed_children(&self, other: &ConfigTree, names: &[&str]) -> Vec<ChildDiff> {
+        let [old, new] = [self, other].map(|tree| tree.get_by_segments(names)?.as_map());
+        old.zip(new).map(|(old, new)| old.changed_children(new)).unwrap_or_default()
     }
 }
 

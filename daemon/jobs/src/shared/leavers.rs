@@ -167,8 +167,7 @@ fn warn_of_user(run: &Run, after: &State, user: &str) {
 fn losers_of_secrets(run: &Run) -> BTreeSet<String> {
     let (before, now) = (run.state(), run.caller_and_time().now);
     let after = with_config(&before, run.config());
-    let users = [&*before, &after].map(|state| state.config.get_by_segments(&["users"])?.as_map());
-    let [Some(old), Some(new)] = users else { return BTreeSet::new() };
+    let users = before.config.changed_children(&after.config, &["users"]);
     let has_lost = |user: &str| {
         let [had, has] = [&*before, &after].map(|state| match state.is_user_enabled(user) {
             true => paths_revealable_by(state, Caller { user, now }),
@@ -176,11 +175,7 @@ fn losers_of_secrets(run: &Run) -> BTreeSet<String> {
         });
         had.iter().any(|at| !at.is_within(&has))
     };
-    old.changed_children(new)
-        .into_iter()
-        .map(|it| it.0.to_string())
-        .filter(|it| has_lost(it))
-        .collect()
+    users.into_iter().map(|it| it.0.to_string()).filter(|it| has_lost(it)).collect()
 }
 
 /// For a dry run, because it reads the history.
@@ -221,12 +216,8 @@ pub(crate) async fn warn_of_revealed_secrets(run: &Run) {
 pub(crate) fn warn_of_what_stops(run: &Run) {
     let before = run.state();
     let after = with_config(&before, run.config());
-    let [Some(old), Some(new)] =
-        [&*before, &after].map(|state| state.config.get_by_segments(&["users"])?.as_map())
-    else {
-        return;
-    };
-    for (user, ..) in old.changed_children(new).into_iter().filter(|(_, old, _)| old.is_some()) {
+    let users = before.config.changed_children(&after.config, &["users"]);
+    for (user, ..) in users.into_iter().filter(|(_, old, _)| old.is_some()) {
         warn_of_user(run, &after, &user);
     }
     let stopped = all_schedules(&after).into_iter().filter(|(_, schedule)| {

@@ -232,10 +232,7 @@ pub fn check_service_call(
 
 /// No job turns a service user into a person, or a person into a service user.
 pub(crate) fn review_users(run: &Run) -> Result<(), JobError> {
-    let (state, after) = (run.state(), run.config());
-    let users = [&state.config, &after].map(|it| it.get_by_segments(&["users"])?.as_map());
-    let [Some(old), Some(new)] = users else { return Ok(()) };
-    for (name, old, new) in old.changed_children(new) {
+    for (name, old, new) in run.state().config.changed_children(&run.config(), &["users"]) {
         let Some(new) = new else { continue };
         let team = new.string_field("team");
         if old.is_some_and(|old| old.string_field("team") != team) {

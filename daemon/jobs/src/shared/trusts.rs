@@ -77,9 +77,8 @@ pub(crate) fn check(state: &State, team: Option<&str>, trusts: &[Value]) -> Resu
 
 /// A user who would admit more tokens after this job.
 pub(crate) fn widened_user(run: &Run) -> Option<String> {
-    let (state, after) = (run.state(), run.config());
-    let [old, new] = [&state.config, &after].map(|it| it.get_by_segments(&["users"])?.as_map());
-    old?.changed_children(new?).into_iter().find_map(|(name, old, new)| {
+    let users = run.state().config.changed_children(&run.config(), &["users"]);
+    users.into_iter().find_map(|(name, old, new)| {
         let had = old.as_deref().map_or(&[][..], trusts_of);
         let is_new = |trust: &Value| !had.iter().any(|it| is_within(trust, it));
         trusts_of(&*new?).iter().any(is_new).then(|| name.to_string())
