@@ -223,10 +223,15 @@ impl Authenticator {
     ) -> Result<AuthenticatedLogin, LoginDenied> {
         let before = self.observations.next_row_number();
         let login = self.authenticate(credentials, source).await;
-        if self.observations.next_row_number() != before {
+        self.wait_for_audit_rows_since(before).await;
+        login
+    }
+
+    /// A login that only raises the count of an earlier record adds no row, and does not wait.
+    async fn wait_for_audit_rows_since(&self, row_number: u64) {
+        if self.observations.next_row_number() != row_number {
             self.wait_for_audit_sync().await;
         }
-        login
     }
 
     /// Waits until the login's audit record is on disk, so that a crash cannot lose it. The wait

@@ -27,9 +27,7 @@ impl Authenticator {
         let (via, before) =
             (AuthMethod::Workload(workload.clone()), self.observations.next_row_number());
         self.audit_login_deduplicated(&account, &via, source);
-        if self.observations.next_row_number() != before {
-            self.wait_for_audit_sync().await;
-        }
+        self.wait_for_audit_rows_since(before).await;
         let mut login = new_login(account, via);
         login.caller.expires_us = Some(now.clock_us.saturating_add(end.0.abs_diff(now.wall.0)));
         Ok(login)
@@ -55,8 +53,6 @@ impl Authenticator {
             (AccessAuditEventKind::LoginFailed, self.observations.next_row_number());
         self.record_access(kind, user.unwrap_or_default(), source, Some(&object), details);
         self.delay_rejection("", &LoginThrottleSubnet::from_source(source), began).await;
-        if self.observations.next_row_number() != before {
-            self.wait_for_audit_sync().await;
-        }
+        self.wait_for_audit_rows_since(before).await;
     }
 }
