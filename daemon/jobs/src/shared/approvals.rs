@@ -47,12 +47,10 @@ pub(crate) fn free_jobs(config: &ConfigTree) -> Vec<String> {
     strings(&setting(config, "free_jobs")).map(str::to_owned).collect()
 }
 
-pub(crate) fn is_free_path(config: &ConfigTree, path: &ConfigPath) -> bool {
-    let section = config.get_by_segments(&["settings", SECTION]);
-    let list = section.and_then(|it| it.leaf_child_value("free_paths"));
-    list.into_iter()
-        .flat_map(strings)
-        .any(|free| ConfigPath::parse(free).is_ok_and(|it| it.covers(path)))
+pub(crate) fn are_free_paths(config: &ConfigTree, paths: &[ConfigPath]) -> bool {
+    let free =
+        Vec::from_iter(free_paths(config).iter().filter_map(|it| ConfigPath::parse(it).ok()));
+    paths.iter().all(|path| free.iter().any(|it| it.covers(path)))
 }
 
 /// Whether the job needs no approval, whatever it touches. See [`super::exemptions`] for the rest.

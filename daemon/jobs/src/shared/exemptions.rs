@@ -66,6 +66,10 @@ impl Reach {
         Some(Reach { paths, has_old_secret: false }).filter(|it| !it.paths.is_empty())
     }
 
+    fn is_free(&self, state: &State) -> bool {
+        approvals::are_free_paths(&state.config, &self.paths)
+    }
+
     /// Nobody who has agreed to a permit for an undo has agreed to old secrets.
     fn fits(&self, permit: &Permit) -> bool {
         self.paths.iter().all(|at| permit.covers_path(at.as_str()))
@@ -92,7 +96,7 @@ impl Reach {
             ("config_rollback", _) => BTreeSet::from(["config_undo"]),
             (name, _) => BTreeSet::from([name]),
         };
-        self.paths.iter().all(|at| approvals::is_free_path(&state.config, at))
+        self.is_free(state)
             || own
                 .iter()
                 .any(|it| it.free && rights.iter().all(|right| it.allows(right)) && self.fits(it))
@@ -117,16 +121,17 @@ fn free_permit(
     history: &dyn History,
     caller: Caller<'_>,
     (job, params): (&Declaration, &Params),
+    reach: Option<&Reach>,
 ) -> Option<u64> {
     let scope = crate::rights_with_permit_scope(state, caller, job, params).scope?;
     let undone = match job.name {
-        "config_undo" => Some(Reach::of_undo(history, params)?),
+        "config_undo" => Some(reach?),
         _ => None,
     };
     let own = state.valid_user_permits(caller.user, caller.now).filter(|(id, permit)| {
         (permit.free || owners::is_owners_job(job))
             && scope.permits.contains(id)
-            && undone.as_ref().is_none_or(|it| it.fits(permit))
+            && undone.is_none_or(|it| it.fits(permit))
     });
     // The scope of an update is known only from its plan, and the job may use no other permit.
     let whole = (job.name == FIRMWARE_UPDATE)
@@ -139,15 +144,6 @@ fn free_permit(
     own.min_by_key(limits).map(|(id, _)| *id)
 }
 
-fn names_only_free_paths(
-    state: &State,
-    history: &dyn History,
-    (job, params): (&Declaration, &Params),
-) -> bool {
-    let is_free = |at: &ConfigPath| approvals::is_free_path(&state.config, at);
-    Reach::of_call(state, history, job, params).is_some_and(|it| it.paths.iter().all(is_free))
-}
-
 /// Why a call needs no approval. It is judged by the paths that it names, and then by the diff of
 /// its `plan`, to which the job is bound.
 pub fn of_call(
@@ -157,13 +153,16 @@ pub fn of_call(
     (job, params): (&Declaration, &Params),
     plan: Option<&JobRecord>,
 ) -> Option<Exemption> {
-    if names_only_free_paths(state, history, (job, params)) {
+    let reach = Reach::of_call(state, history, job, params);
+    if reach.as_ref().is_some_and(|it| it.is_free(state)) {
         return Some(Exemption::FreePaths);
     }
-    free_permit(state, history, caller, (job, params)).map(Exemption::Permit).or_else(|| {
-        plan.is_some_and(|it| is_exempt_plan(state, caller, job, it))
-            .then_some(Exemption::FreePaths)
-    })
+    free_permit(state, history, caller, (job, params), reach.as_ref())
+        .map(Exemption::Permit)
+        .or_else(|| {
+            plan.is_some_and(|it| is_exempt_plan(state, caller, job, it))
+                .then_some(Exemption::FreePaths)
+        })
 }
 
 /// While this job waited, a free permit may have ended, or a definition may have gained entries to
@@ -172,7 +171,9 @@ pub(crate) fn review_writes(run: &Run, job: &Declaration) -> Result<(), JobError
     let (state, call) = (run.state(), (job, run.params()));
     let is_exempt = run.exemption != Some(Exemption::FreePaths)
         || approvals::group(&state.config).is_none()
-        || job.name != "cluster_apply" && names_only_free_paths(&state, run.history(), call)
+        || job.name != "cluster_apply"
+            && Reach::of_call(&state, run.history(), job, run.params())
+                .is_some_and(|it| it.is_free(&state))
         || Reach::of_diff(job.name, &run.shown_changes()).is_exempt(
             &state,
             run.caller_and_time(),
